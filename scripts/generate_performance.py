@@ -27,6 +27,7 @@ from scripts.published_results import (
     ETCD_VERSION,
     KEYS,
     OUTAGE,
+    SECURED,
     TRANSFER,
     ZOOKEEPER,
     Row,
@@ -62,6 +63,9 @@ _RATES: Final = {
     "linearizable GET/s, 64 connections, on a follower": "linearizable GET on a follower",
     "linearizable GET/s, 64 connections, spread over all nodes": "linearizable GET on all nodes",
     "memory of a node after these loads (largest of three)": "memory of a node after the puts",
+}
+"""The rows without security: the name of each in the results, and on the page."""
+_OUTAGES: Final = {
     f"kill -9 of the leader: {OUTAGE}": "write outage after kill -9 of the leader",
     f"frozen disk of the leader: {OUTAGE}": "write outage under a frozen disk",
     TRANSFER + OUTAGE: "write outage in a planned transfer",
@@ -69,21 +73,23 @@ _RATES: Final = {
     f"{TRANSFER}puts that failed or got no answer": "puts that failed or got no answer within 1 s, in all these transfers",
     f"{TRANSFER}the same without a transfer (median)": "longest pause between writes without a transfer",
 }
-"""The name of each row in the results, and on the page."""
 _HEADLINE: Final = {
     **{
-        _RATES[name]: name
-        for name in (
-            f"{_PUTS}64 connections",
-            "linearizable GET/s, 64 connections, on the leader",
-            f"kill -9 of the leader: {OUTAGE}",
+        f"secured {title}": SECURED + title
+        for title in (
+            "PUT",
+            "PUT with an `Idempotency-Key`",
+            "PUT with an `Idempotency-Key` and a condition",
+            "linearizable GET",
         )
     },
+    "write outage after kill -9 of the leader": f"kill -9 of the leader: {OUTAGE}",
     **{f"rebuild a node with {size}": f"{prefix}{_REJOIN}until a voter" for size, prefix in _SIZES.items()},
     "writes through `connect`, one thread": f"{CONNECT}writes, 1 thread",
     "writes through `connect`, 16 threads": f"{CONNECT}writes, 16 threads",
 }
 _TOPICS: Final = {
+    f"^{SECURED}PUT, one": "a single writer on a secured cluster",
     f"^{TRANSFER}": "a planned transfer of leadership",
     "^frozen disk": "failover when the leader's disk hangs",
     "watcher at the leader$": "a watcher at the leader",
@@ -122,7 +128,8 @@ def _sections(rows: Rows) -> dict[str, Rows]:
     """Return the rows of the manual's page, by the name of their block and then by their titles."""
     sized = {f"{name} ({size})": row for size, prefix in _SIZES.items() for name, row in below(rows, prefix).items()}
     return {
-        "etcd": {title: rows[name] for name, title in _RATES.items()},
+        "secured": below(rows, SECURED),
+        "outages": _titled(rows, _OUTAGES),
         "slow": _matching(below(rows, "slow: "), "write outage"),
         "coordination": dict(_with_cost_of_watchers(below(rows, COORDINATION))),
         "connect": below(rows, CONNECT),
@@ -131,6 +138,10 @@ def _sections(rows: Rows) -> dict[str, Rows]:
         "command-line": _matching(rows, "raftctl "),
         "library": _matching(rows, "library writes|longest stall"),
     }
+
+
+def _titled(rows: Rows, titles: dict[str, str]) -> Rows:
+    return {title: rows[name] for name, title in titles.items()}
 
 
 def _matching(rows: Rows, pattern: str) -> Rows:
@@ -161,7 +172,8 @@ def _blocks_for_users(rows: Rows, sections: dict[str, Rows]) -> dict[str, str]:
     return {
         "runs": _runs(sections),
         "spread": _spread(sections),
-        "etcd": _with_interfaces(sections["etcd"]),
+        "secured": _beside_etcd(sections["secured"]),
+        "outages": _with_interfaces(sections["outages"]),
         "slow": _beside_etcd(sections["slow"]),
         "coordination": _beside_etcd(sections["coordination"]),
         "connect": table(
@@ -218,9 +230,9 @@ def _spread(sections: dict[str, Rows]) -> str:
 
 
 def _with_interfaces(rows: Rows) -> str:
-    transfers = rows[_RATES[TRANSFER + OUTAGE]].rounds
+    transfers = _OUTAGES[TRANSFER + OUTAGE]  # the row that has a sample for each transfer
     lines = (
-        [title, *row.cells(), row.interface, transfers if row.name.startswith(TRANSFER) else row.rounds]
+        [title, *row.cells(), row.interface, rows[transfers].rounds if row.name.startswith(TRANSFER) else row.rounds]
         for title, row in rows.items()
     )
     return table(("measurement", "ours", "etcd", "÷ etcd", "etcd's interface", "rounds"), lines) + _note(
@@ -234,7 +246,7 @@ def _beside_etcd(rows: Rows, *notes: str) -> str:
 
 
 def _etcd_versions(rows: Rows) -> str:
-    versions = sorted({found[1] for row in rows.values() for found in map(ETCD_VERSION.fullmatch, row.samples) if found})
+    versions = sorted({found[1] for row in rows.values() for found in map(ETCD_VERSION.match, row.samples) if found})
     return f"The peer is etcd {' or '.join(versions)}{', whichever did better' if len(versions) > 1 else ''}."
 
 
@@ -283,13 +295,16 @@ def _headline(rows: Rows, sections: dict[str, Rows]) -> str:
     heading = _paragraph(
         f"These medians are for the [compiled build](docs/raft-engine.md#the-compiled-build) of {run.version}, with fsync",
         f"on both sides. Three nodes and their clients share {run.about['machine'].partition(' of ')[0]}.",
+        "The secured rows have TLS on both ports, a token for one prefix, and 64 requests under way. etcd has no",
+        "idempotency keys, so its requests lack them. The other rows have neither TLS nor tokens.",
         *caveats(shown.values()),
     )
     lines = (
         (title, row.figure() + row.run.footnote, f"{row.figure(row.best_peer)} ({row.peer_title})")
         for title, row in shown.items()
     )
-    return f"{heading}\n\n{table(('measurement', 'raft_engine', 'peer'), lines)}" + _note(_losses(sections))
+    losses = _losses(sections | {"unsecured": _titled(rows, _RATES)})
+    return f"{heading}\n\n{table(('measurement', 'raft_engine', 'peer'), lines)}" + _note(losses)
 
 
 def _losses(sections: dict[str, Rows]) -> str:
@@ -316,6 +331,7 @@ def _blocks_for_developers(rows: Rows) -> dict[str, str]:
         for name, limit in _MACHINE_LIMITS.items()
     )
     return {
+        "unsecured": _unsecured(_titled(rows, _RATES)),
         "upper-bound": _beside("upper bound", bounded),
         "put-cost": _put_cost(),
         "machine-limits": table(("operation", "limit", "ours", "the limit's time", "ratio"), limits),
@@ -324,6 +340,11 @@ def _blocks_for_developers(rows: Rows) -> dict[str, str]:
         "start": _beside("minimal Typer program", _matching(rows, "raftctl status")),
         "earlier": _beside_earlier(_sections(rows)["rejoin"]),
     }
+
+
+def _unsecured(rows: Rows) -> str:
+    runs = sorted({f"{row.run.version}{row.run.footnote} on {row.run.about['machine']}" for row in rows.values()})
+    return _with_interfaces(rows) + _note(f"The figures are those of {_listed(runs)}.")
 
 
 def _put_cost() -> str:

@@ -13,6 +13,7 @@ from scripts.published_results import (
     EQUAL_WITHIN,
     KEYS,
     OUTAGE,
+    SECURED,
     TRANSFER,
     Row,
     Rows,
@@ -21,9 +22,10 @@ from scripts.published_results import (
 )
 
 SHOWN: Final = {
-    "PUT, 1 connection": "PUT/s over HTTP, 1 connection",
-    "PUT, 64 connections": "PUT/s over HTTP, 64 connections",
-    "linearizable GET": "linearizable GET/s, 64 connections, on the leader",
+    "secured PUT, one at a time": f"{SECURED}PUT, one at a time",
+    "secured PUT, 64 at a time": f"{SECURED}PUT",
+    "the same, with Idempotency-Key": f"{SECURED}PUT with an `Idempotency-Key`",
+    "secured linearizable GET": f"{SECURED}linearizable GET",
     "write through connect, 1 thread": f"{CONNECT}writes, 1 thread",
     "delay of a watcher at a follower": f"{COORDINATION}from a put to a watcher at a follower",
     "outage after kill -9 of the leader": f"kill -9 of the leader: {OUTAGE}",

@@ -16,6 +16,7 @@ PUBLISHED: Final = Path("benchmarks/results/published.json")
 
 KEYS: Final = "1,000,000 keys of 100 bytes: "
 BYTES: Final = "262,144 keys of 4,096 bytes: "
+SECURED: Final = "secured: "
 CONNECT: Final = "connect: "
 COORDINATION: Final = "coordination: "
 TRANSFER: Final = "planned transfer of leadership: "

@@ -9,7 +9,7 @@ import pytest
 
 from scripts import generate_performance, published_results
 from scripts.generate_performance import DEVELOPERS_PAGE, PAGE, PLOT, README
-from scripts.published_results import BYTES, KEYS, OUTAGE, PUBLISHED, TRANSFER, Row
+from scripts.published_results import BYTES, KEYS, OUTAGE, PUBLISHED, SECURED, TRANSFER, Row
 
 QUIET = {"date": "2030-01-01", "version": "9.0.0", "machine": "8 processors of Z80", "busy_before": 0.04, "seconds": 7.0}
 
@@ -48,15 +48,27 @@ def test_a_whole_run_leaves_nothing_of_earlier_runs(pages_with):
     pages = pages_with({})
     assert "| all | 9.0.0 | 8 processors of Z80 | 0.04 processors in use |" in pages[PAGE]
     assert "| 3 of 7 s |" in pages[PAGE]
+    assert "The peer is etcd ." not in pages[PAGE]
     for text in (pages[PAGE], pages[PLOT], pages[README].partition("## Performance")[2]):
         assert "9.0.0" in text
         assert [word for word in ("†", "0.6.0", "0.7.0", "**busy**", "was busy") if word in text] == []
 
 
+def test_users_see_the_secured_rates_and_developers_the_others(pages_with):
+    pages = pages_with(
+        {
+            f"{SECURED}PUT": beside_etcd([111_111], [1], 2),
+            "linearizable GET/s, 64 connections, on the leader": beside_etcd([222_222], [1], 2),
+        }
+    )
+    assert {path for path, text in pages.items() if "111,111/s" in text} == {README, PAGE, PLOT}
+    assert {path for path, text in pages.items() if "222,222/s" in text} == {DEVELOPERS_PAGE}
+
+
 def test_pieces_of_one_version_and_machine_get_no_footnote(pages_with):
     later = {"about": QUIET | {"date": "2030-01-02", "busy_before": 0.11}}
     page = pages_with({"*": later, TRANSFER + OUTAGE: {"about": QUIET}}, about={"version": "0.1.0"})[PAGE]
-    assert "| Compared with etcd (1 of 18 rows) | 9.0.0 | 8 processors of Z80 | 0.04 processors in use |" in page
+    assert "| Changes of leader (1 of 6 rows) | 9.0.0 | 8 processors of Z80 | 0.04 processors in use |" in page
     assert "0.11 processors in use" in page
     assert "†" not in page
 
