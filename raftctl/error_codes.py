@@ -57,6 +57,12 @@ class Trait(enum.Flag):
     LASTING = enum.auto()
     """Waiting does not help, so even a command without a deadline gives up."""
 
+    # Does a step of a runbook poll the cluster, and then make a new request?
+    OUTDATED = enum.auto()
+    """The request relied on a state that has changed, such as the leader's term."""
+    BLOCKED = enum.auto()
+    """The request has to wait for its node, or for the end of another change."""
+
     # Does another node help?
     CANNOT_SERVE = enum.auto()
     """The node did nothing, so any request may go to another node, even without an idempotency key."""
@@ -88,8 +94,8 @@ class Meaning(NamedTuple):
 
     @property
     def try_elsewhere(self) -> bool:
-        """Whether another node may serve the request. A node that is cut off gives no verdict, or knows no leader."""
-        return self.has(Trait.CANNOT_SERVE | Trait.NODE_FAILED | Trait.GAP | Trait.ELECTION | Trait.UNKNOWN)
+        """Whether another node may serve the request. A faulty or cut-off node gives no verdict, or knows no leader."""
+        return self.has(Trait.CANNOT_SERVE | Trait.NODE_FAILED | Trait.GAP | Trait.ELECTION | Trait.UNKNOWN | Trait.BEGUN)
 
     @property
     def is_lasting(self) -> bool:
@@ -125,7 +131,7 @@ TABLE: Final[Mapping[str, Meaning]] = {
     "shutting_down": Meaning(ExitCode.UNREACHABLE, Trait.RESTARTING | Trait.CANNOT_SERVE | Trait.NODE_FAILED),
     "still_running": Meaning(ExitCode.UNREACHABLE),
     "too_many_connections": Meaning(ExitCode.UNREACHABLE, Trait.NODE_FAILED),
-    "unreachable": Meaning(ExitCode.UNREACHABLE, Trait.TRANSIENT | Trait.NODE_FAILED),
+    "unreachable": Meaning(ExitCode.UNREACHABLE, Trait.TRANSIENT | Trait.BLOCKED | Trait.NODE_FAILED),
     "another_life": Meaning(ExitCode.REFUSED),
     "beyond_snapshot": Meaning(ExitCode.REFUSED),
     "blank": Meaning(ExitCode.REFUSED, Trait.CANNOT_SERVE | Trait.NODE_FAILED),
@@ -163,7 +169,7 @@ TABLE: Final[Mapping[str, Meaning]] = {
     "would_lose": Meaning(ExitCode.REFUSED),
     "writes_refused": Meaning(ExitCode.REFUSED, Trait.LASTING),
     "already_initialized": Meaning(ExitCode.CONFLICT),
-    "change_in_progress": Meaning(ExitCode.CONFLICT),
+    "change_in_progress": Meaning(ExitCode.CONFLICT, Trait.BLOCKED),
     "changes_unavailable": Meaning(ExitCode.CONFLICT, Trait.GAP),
     "digest_not_available": Meaning(ExitCode.CONFLICT),
     "idempotency_key_in_use": Meaning(ExitCode.CONFLICT, Trait.BEGUN),
@@ -172,7 +178,7 @@ TABLE: Final[Mapping[str, Meaning]] = {
     "locked": Meaning(ExitCode.CONFLICT),
     "not_leader": Meaning(ExitCode.CONFLICT, Trait.TRANSIENT | Trait.ELECTION),
     "port_taken": Meaning(ExitCode.CONFLICT),
-    "precondition_failed": Meaning(ExitCode.CONFLICT),
+    "precondition_failed": Meaning(ExitCode.CONFLICT, Trait.OUTDATED),
     "prepared_for_another": Meaning(ExitCode.CONFLICT),
     "rejoin_in_progress": Meaning(ExitCode.CONFLICT),
     "transfer_in_progress": Meaning(ExitCode.CONFLICT, Trait.TRANSIENT | Trait.ELECTION),
@@ -234,7 +240,7 @@ _BY_STATUS: Final[Mapping[int | None, Meaning]] = {
     423: Meaning(ExitCode.CONFLICT),
     429: Meaning(ExitCode.AUTH, Trait.LASTING),
     500: Meaning(ExitCode.BUG, Trait.BEGUN),
-    503: Meaning(ExitCode.UNREACHABLE),
+    503: Meaning(ExitCode.UNREACHABLE, Trait.CANNOT_SERVE),
     504: Meaning(ExitCode.NOT_OBSERVED, Trait.BEGUN),
 }
 

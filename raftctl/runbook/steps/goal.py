@@ -22,9 +22,9 @@ LEADER_WAIT_S: Final = 60.0
 """How long a step waits if the cluster loses its leader. The time covers a hundred elections, or the restart
 of a process.
 """
-LEADER_CHANGED: Final = codes_with(Trait.ELECTION) | {"precondition_failed"}
+LEADER_CHANGED: Final = codes_with(Trait.ELECTION | Trait.OUTDATED)
 """Errors after a change of leadership: poll again, then repeat the step."""
-_RETRIED: Final = LEADER_CHANGED | {"unreachable", "change_in_progress"}
+_RETRIED: Final = LEADER_CHANGED | codes_with(Trait.BLOCKED)
 _POLL_EVERY_S: Final = 0.2
 
 

@@ -142,6 +142,13 @@ def test_another_kind_of_server_is_not_asked_again(cluster, raftctl, polls):
     assert [1, 2, 3] == [node for node, _ in polls]
 
 
+@pytest.mark.parametrize(("status", "code"), [(500, "internal"), (500, "of_a_newer_node"), (503, "of_a_newer_node")])
+def test_a_faulty_node_is_left_at_the_start(cluster, raftctl, polls, status, code):
+    cluster.answers(CHANGES, problem(status, code), reply(6, ("put", "k", 6)), method="GET")
+    raftctl("kv watch k --after 5 --count 1")
+    assert [1, 2] == [node for node, _ in polls]
+
+
 def test_a_balancer_without_nodes_is_waited_out_at_the_start(cluster, raftctl):
     cluster.answers(CHANGES, *[lambda _: httpx.Response(503)] * 9, reply(6, ("put", "k", 6)), method="GET")
     raftctl("kv watch k --after 5 --count 1")
