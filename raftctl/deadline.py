@@ -130,15 +130,13 @@ class Deadline:
 
     @contextmanager
     def aside(self, seconds: float) -> Iterator[None]:
-        """Give a block a shorter limit. Its time counts toward the deadline only if the operator chose the deadline."""
-        begun = time.monotonic()
-        ends_at = self._ends_at
-        self._ends_at = min(ends_at, begun + seconds)
-        try:
-            yield
-        finally:
-            self._ends_at = ends_at
-            self.extend_if_default(time.monotonic() - begun)
+        """Give a block a limit of its own. Its time does not count toward the deadline."""
+        with self.paused():
+            ends_at, self._ends_at = self._ends_at, time.monotonic() + seconds
+            try:
+                yield
+            finally:
+                self._ends_at = ends_at
 
 
 def poll(seconds: float, every_s: float = 0.1) -> Callable[[], bool]:

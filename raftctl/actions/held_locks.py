@@ -1,6 +1,7 @@
 """Warns before a command deletes or overwrites a held lock, which is an expiring key whose value names a holder.
 
-The reads for a warning never fail a write: their errors are not raised, and they leave the write most of its time.
+The reads for a warning never fail a write: their errors are not raised, and their time does not count toward
+`--timeout`. Those for a single key are stale reads, which wait for no election.
 """
 
 from __future__ import annotations
@@ -37,28 +38,28 @@ def warn_of_locks(session: Session, holders: Mapping[bytes, LockHolder]) -> None
     )
 
 
-def check_key(session: Session, key: bytes, if_revision: int | None, new_ttl_s: float | None = None) -> None:
-    """Read a key, and warn if a write with this condition and this ttl would break a lock."""
-    for consistency in ("linearizable", "stale"):  # the write may outlast an election, in which only a stale read works
+def check_before_write(session: Session, key: bytes, if_revision: int | None, new_ttl_s: float | None = None) -> None:
+    """Warn before the next write if it would break a lock, with this condition and this ttl.
+
+    The key is read once the write has found a node, so that silent nodes are not waited for twice.
+    """
+
+    def check() -> None:
         with session.deadline.aside(_time_for_read_s(session)):
-            found = or_error(find_key, session.client, key, consistency)
-        if not isinstance(found, CtlError):
-            if found is not None and if_revision in {None, found.revision}:
-                check_value(session, key, found, new_ttl_s, consistency)
-            return
-        if found.meaning.is_lasting or not session.timeout_s:
-            return
+            found = or_error(find_key, session.client, key, "stale")
+        if isinstance(found, Value) and if_revision in {None, found.revision}:
+            check_value(session, key, found, new_ttl_s)
+
+    session.engine.before_next_write = check
 
 
-def check_value(
-    session: Session, key: bytes, found: Value, new_ttl_s: float | None = None, consistency: str = "linearizable"
-) -> None:
+def check_value(session: Session, key: bytes, found: Value, new_ttl_s: float | None = None) -> None:
     """Warn if a key that was just `found` is a lock. If its ttl cannot be read, its value alone decides."""
     holder = holder_in(found.value)
     if holder is None:
         return
     with session.deadline.aside(_time_for_read_s(session)):
-        read = or_error(with_ttl, session, key, found, consistency)
+        read = or_error(with_ttl, session, key, found, "stale")
     if not isinstance(read, CtlError):
         _, ttl = read
         if ttl is None:

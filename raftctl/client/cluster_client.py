@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import calendar
 import time
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -84,6 +84,8 @@ class HttpClusterClient:
         self._asks_leader_for_ttls = True
         self._asks_for_packed = True
         """Whether to ask for lists in the packed format. It becomes False when a node (0.2.0) refuses that format."""
+        self.before_next_write: Callable[[], None] | None = None
+        """Is called once, when a node has been found for a write of keys. It may read keys."""
 
     def close(self) -> None:
         self._http.close()
@@ -584,6 +586,9 @@ class HttpClusterClient:
         while (url := selector.next()) is not None:
             if is_unprobed_change:
                 self._require_expected_cluster(url)
+            if method != "GET" and (prepare := self.before_next_write) is not None:
+                self.before_next_write = None
+                prepare()
             try:
                 reply = self._send_and_record(method, url, path, body, headers)
             except CtlError as error:

@@ -67,13 +67,13 @@ def put(
     data = _value(value, file)
     _check_cluster_name(session)
     with nullcontext() if ttl_s is None else requiring_coordination(session, "kv put --ttl"):
-        if not if_absent:
-            held_locks.check_key(session, typed_bytes(key), if_revision, ttl_s)
         if session.flags.dry_run:
-            _check_write(session, key, if_revision, if_absent=if_absent)
+            _check_write(session, key, if_revision, if_absent=if_absent, ttl_s=ttl_s)
             plan = {"key": key, "bytes": len(data), **_ttl_field(ttl_s)}
             session.output.show("plan", plan, [f"would write {len(data)} bytes to {key}{_ttl_words(ttl_s)}"], names=[key])
             return
+        if not if_absent:
+            held_locks.check_before_write(session, typed_bytes(key), if_revision, ttl_s)
         send = partial(session.engine.kv_put, typed_bytes(key), data, revision=if_revision, create=if_absent, ttl_s=ttl_s)
         _write(session, key, "written", send, ttl_s)
 
@@ -98,17 +98,18 @@ def _ttl_words(ttl_s: float | None) -> str:
 def delete_one(session: Session, key: str, if_revision: int | None) -> None:
     """Carry out `kv delete KEY`."""
     _check_cluster_name(session)
-    if if_revision is not None:  # a missing key is then a failed condition, and not a deletion that is already done
-        held_locks.check_key(session, typed_bytes(key), if_revision)
-    elif (found := read_key(session, typed_bytes(key))) is not None:
-        held_locks.check_value(session, typed_bytes(key), found)
-    else:
+    # With --if-revision, a missing key is a failed condition, and not a deletion that is already done.
+    found = read_key(session, typed_bytes(key)) if if_revision is None else None
+    if if_revision is None and found is None:
         _show_nothing_to_delete(session, key)
-        return
-    if session.flags.dry_run:
+    elif session.flags.dry_run:
         _check_write(session, key, if_revision)
         session.output.show("plan", {"key": key, "changed": True}, [f"would delete {key}"], names=[key])
     else:
+        if found is None:
+            held_locks.check_before_write(session, typed_bytes(key), if_revision)
+        else:
+            held_locks.check_value(session, typed_bytes(key), found)
         _write(session, key, "deleted", partial(session.client.kv_delete, typed_bytes(key), revision=if_revision))
 
 
@@ -324,7 +325,9 @@ def _check_cluster_name(session: Session) -> None:
         session.check_name(session.observe().cluster)
 
 
-def _check_write(session: Session, key: str, if_revision: int | None, *, if_absent: bool = False) -> None:
+def _check_write(
+    session: Session, key: str, if_revision: int | None, *, if_absent: bool = False, ttl_s: float | None = None
+) -> None:
     """Check, for a dry run, what the leader checks when a write arrives. The read needs a quorum, as the write does.
 
     Raises:
@@ -339,6 +342,8 @@ def _check_write(session: Session, key: str, if_revision: int | None, *, if_abse
     if fails_if_absent or fails_if_revision:
         state = "does not exist" if found is None else f"is at revision {revision}"
         raise CtlError("precondition_failed", f"the key {printable(key)} {state}", unchanged=True)
+    if found is not None:
+        held_locks.check_value(session, typed_bytes(key), found, ttl_s)
 
 
 def _value(value: str | None, file: Path | None) -> bytes:

@@ -284,7 +284,7 @@ def test_a_wait_is_no_longer_than_the_time_that_is_left(clock):
 def test_keys_are_not_waited_for_at_one_silent_node_after_the_other(raftctl, clock, hanging):
     hanging |= {1, 2, 3}
     raftctl("kv put colour blue --timeout 0", code=4)
-    assert clock.now <= BEGUN + 2 + 1 + 5  # the check for a held lock, the poll, and the probes
+    assert clock.now == pytest.approx(BEGUN + 1 + 5)
 
 
 @pytest.mark.parametrize("line", ["kv put colour blue", "kv get colour", "kv delete colour", "kv list"])

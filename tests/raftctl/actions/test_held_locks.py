@@ -115,6 +115,20 @@ def test_a_check_that_fails_does_not_fail_the_write(cluster, raftctl, clock, mon
     assert cluster.keys.get(KEY) != HELD
 
 
+@pytest.mark.parametrize("read_s", [0.15, 60])
+@pytest.mark.parametrize("line", ["kv put jobs/mail v", "kv delete jobs/mail --if-revision 5"])
+def test_the_write_keeps_all_its_time(cluster, raftctl, clock, line, read_s):
+    def delay(request):
+        if request.url.path.startswith("/v1/kv"):
+            needed_s = read_s if request.method == "GET" else 0.95
+            clock.sleep(min(needed_s, timeout_of(request)))
+            if needed_s > timeout_of(request):
+                raise httpx.ReadTimeout("slow")
+
+    cluster.hooks.append(delay)
+    assert warns(raftctl(f"{line} --timeout 1s", code=0).err) == (read_s < 1)
+
+
 def test_a_prefix_deletion_reads_no_permanent_value(cluster, any_release, raftctl):
     urls = []
     cluster.hooks.append(lambda request: urls.append(request.url))

@@ -89,7 +89,7 @@ def test_the_cluster_of_a_context_is_remembered_when_only_a_stranger_answers(clu
     for line in CHANGES:
         raftctl(line, "--timeout", "0", code=None)
     assert [] == cluster.mutations
-    assert mentions(raftctl("kv put key value --timeout 0", code=None).err, "cluster 'billing'", "'demo'")
+    assert mentions(raftctl("kv put key value --timeout 0", code=None).err, "cluster dddddddd", "'demo'")
 
 
 def test_the_first_command_of_a_context_says_which_cluster_it_is_for(cluster, raftctl):
