@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from raftctl.errors import or_error
+from raftctl.advice import see
+from raftctl.error_codes import meaning_of
+from raftctl.errors import CtlError
 from raftctl.keys.calls import Caller
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.store import Store
@@ -23,7 +25,11 @@ def store_of(session: Session) -> Store:
 
     def find_cluster() -> str:
         session.deadline.begin(2 * http.request_timeout_s)  # a poll may take half of the time that is left
-        or_error(engine.observe)
+        observed = engine.observe()
+        is_refused = any(row.error and meaning_of(row.error.code).is_lasting for row in observed.nodes)
+        if not is_refused and not any(status.cluster_id for status in observed.statuses):
+            message = "another cluster has answered, but no node says whether it has replaced the expected one"
+            raise CtlError("unreachable", message, hint=see("status"))
         return engine.cluster_id
 
     caller = Caller(

@@ -25,11 +25,11 @@ from raft_engine.common.limits import IDEMPOTENCY_KEYS_REMEMBERED
 from raftctl.client.access import Access
 from raftctl.client.http import is_plain, missing_reply, traced
 from raftctl.client.http_types import NO_TLS_FILES, Reply
-from raftctl.client.key_protocol import duration
+from raftctl.client.key_protocol import duration, escaped
 from raftctl.client.replies import code_of, failure, require_endpoint, require_explanation
 from raftctl.client.tls import explained
 from raftctl.client.transport import NoReplyError, NotSentError, cause_of
-from raftctl.errors import CtlError, ExitCode
+from raftctl.errors import CtlError, ExitCode, or_error
 from raftctl.keys.driver import Attempt, Driver
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.retries import Call as Call  # noqa: PLC0414 (callers find it here)
@@ -40,8 +40,6 @@ T = TypeVar("T")
 POSITION_AGE_MAX_S: Final = 10.0
 """After this time without a reply, a write first asks for the present revision. An old one would make retries look late."""
 _SPARE_CONNECT_S: Final = 1.0
-_LAST_ATTEMPT_S: Final = 0.25
-"""The time that is kept for the last attempt. A write with less would turn a clear refusal into an unknown outcome."""
 _PAUSE_MIN_S: Final = 0.001
 
 
@@ -53,6 +51,7 @@ class Request(Generic[T]):
         decode: Returns the result in a reply from an endpoint, or raises the reply's error.
         wait_s: How long the node may hold back its reply, if this is a long poll.
         is_write: Whether the request needs an idempotency key. A renewal does not.
+        key: A key of the write, which the client may therefore read.
     """
 
     method: str
@@ -62,9 +61,7 @@ class Request(Generic[T]):
     body: bytes = b""
     wait_s: float | None = None
     is_write: bool = False
-
-
-_PROBE: Final = Request("GET", "/livez", lambda _reply, _url: None)
+    key: bytes = b""
 
 
 @dataclass(repr=False)
@@ -74,7 +71,8 @@ class Caller:
     Args:
         attempt_s: The time for one attempt, after which another endpoint is tried.
         cluster: The id of the cluster for calls that name none. If it is empty, any cluster may serve them.
-        find_cluster: Returns that id anew after another cluster has answered, which may be the successor.
+        find_cluster: Returns that id anew after another cluster has answered, which may be the successor. If it cannot
+            tell, it raises the error that counts for the attempt.
         write_headers: Further headers of every change, for the audit log.
         timeout_option: The name of the timeout in messages.
         read_only: Whether this is a dry run, in which a change is a bug.
@@ -111,11 +109,16 @@ class Caller:
             access_version = self.access.refresh()
             try:
                 return await self._attempt(url, request, call, retries)
+            except _TooLateError:
+                if not call.errors:
+                    call.errors[url] = CtlError("unreachable", f"{url} has answered too slowly to send the request in time")
+                raise retries.at_deadline(self.timeout_option) from None
             except CtlError as error:
                 if error.code == "precondition_failed" or isinstance(error, _ForgottenError):
                     raise
-                if not self._is_cured(error, call, access_version):
-                    await self._prepare_retry(url, error, call, retries)
+                cure = or_error(self._is_cured, error, call, access_version)
+                if cure is not True:
+                    await self._prepare_retry(url, cure or error, call, retries)
 
     def _is_cured(self, error: CtlError, call: Call, access_version: int) -> bool:
         """Return whether the client has found newer credentials, or the successor of its cluster."""
@@ -130,7 +133,7 @@ class Caller:
         """Turn away from an endpoint that has failed, and wait for the next attempt. Raise if there is none."""
         driver = self.driver
         # One node may lack a token or a feature that the others have, so the next call goes elsewhere after that too.
-        if is_worth_repeating(error) or error.meaning.is_lasting or error.meaning.may_have_taken_effect:
+        if is_worth_repeating(error) or error.meaning.is_lasting:
             self.endpoints.move_to_end(url)
             driver.disconnect(url)
         retries.note(url, error, driver.now())
@@ -138,7 +141,7 @@ class Caller:
         if not has_ever_worked and not call.undecided and retries.distrusts_all(self.endpoints.urls):
             raise error  # this is a mistake in the settings, and not a renewal in progress
         pause_s = retries.pause_s(error, self.endpoints.urls)
-        slack_s = retries.ends_at - driver.now() - min(_LAST_ATTEMPT_S, call.timeout_s / 10)
+        slack_s = retries.ends_at - driver.now() - retries.last_attempt_s
         if slack_s < _PAUSE_MIN_S or pause_s == math.inf:
             raise retries.at_deadline(self.timeout_option) from error
         if call.on_retry is not None:
@@ -146,33 +149,46 @@ class Caller:
         await driver.sleep(min(pause_s, slack_s))
 
     async def _attempt(self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
+        if call.attempts:
+            self._require_time(retries)
         call.attempts += 1
         if request.method == "GET":
             return request.decode(await self._send(url, request, call, retries), url)
         if request.is_write and not call.undecided:
             if self.driver.now() - self._position.seen_at > POSITION_AGE_MAX_S:
-                await self._probe(url, call, retries)
+                await self._probe(url, request.key, call, retries)
+                self._require_time(retries)
             call.before = self._position
+            call.access_version = self.access.version
         call.undecided += 1  # it stays so if the attempt is interrupted
         try:
             reply = await self._send(url, request, call, retries)
             reply = require_endpoint(require_explanation(reply, request.method, url), request.method, url, request.path)
             if request.is_write and call.undecided > 1:
-                _check_retry(reply, call)
+                _check_retry(reply, call, self.access.version)
             result = request.decode(reply, url)
         except CtlError as error:
-            if error.meaning.may_have_taken_effect:
-                retries.unknown_outcome = error
-            else:
+            if not error.meaning.may_have_taken_effect:
                 call.undecided -= 1
+            elif retries.unknown_outcome is None or self.driver.now() < retries.ends_at:  # else it was cut short
+                retries.unknown_outcome = error
             raise
         call.has_succeeded = True
         call.undecided -= 1
         return result
 
-    async def _probe(self, url: str, call: Call, retries: Retries) -> None:
-        """Learn the present revision from the headers of a cheap request. Any refusal is left to the write itself."""
-        reply = await self._send(url, _PROBE, call, retries)
+    def _require_time(self, retries: Retries) -> None:
+        """Send nothing if most of the time for the last attempt is gone, as after a slow probe or a pause of the process."""
+        if retries.ends_at - self.driver.now() < retries.last_attempt_s / 4:
+            raise _TooLateError
+
+    async def _probe(self, url: str, key: bytes, call: Call, retries: Retries) -> None:
+        """Learn the present revision from the headers of a read. Any refusal is left to the write itself.
+
+        This read needs no quorum, and returns no value. A balancer may answer or block other paths, such as `/livez`.
+        """
+        probe = Request("GET", f"/v1/kv/{escaped(key)}?consistency=stale", lambda _reply, _url: None, {"if-none-match": "*"})
+        reply = await self._send(url, probe, call, retries)
         if reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not code_of(reply):
             raise failure(reply, url)
 
@@ -223,6 +239,8 @@ class Caller:
     def _note_reply(self, url: str, reply: Reply, call: Call) -> None:
         self.endpoints.note_answer(url)
         call.answered_by = cluster = reply.headers.get("x-raft-cluster", "")
+        if self._position.cluster and not cluster:  # a balancer has answered by itself
+            return
         if reply.status < HTTPStatus.BAD_REQUEST or reply.status in {HTTPStatus.NOT_FOUND, HTTPStatus.PRECONDITION_FAILED}:
             known = self._position
             revision = max(_applied(reply) or 0, known.revision if known.cluster == cluster else 0)
@@ -240,11 +258,15 @@ def _timed_path(request: Request[T], retries: Retries, now: float) -> str:
     return f"{request.path}{'&' if '?' in request.path else '?'}{wait}timeout={duration(retries.node_timeout_s(now))}"
 
 
+class _TooLateError(Exception):
+    """The call has no time for the request that it was about to send."""
+
+
 class _ForgottenError(CtlError):
-    """A retry came so late that the store may have forgotten an earlier attempt. A further retry would not tell more."""
+    """The store may not have recognised a retry. A further retry would not tell more."""
 
 
-def _check_retry(reply: Reply, call: Call) -> None:
+def _check_retry(reply: Reply, call: Call, access_version: int) -> None:
     """Check that the verdict on a repeated write also covers the earlier attempts that may have taken effect."""
     if reply.status not in {HTTPStatus.OK, HTTPStatus.PRECONDITION_FAILED} or call.before is None:
         return
@@ -257,15 +279,27 @@ def _check_retry(reply: Reply, call: Call) -> None:
     earlier_attempts = call.undecided - 1
     if call.is_duplicate and earlier_attempts == 1:  # among several, it may be the duplicate of a late one
         return
-    since = call.before.revision if call.before.cluster == call.answered_by else 0
-    if revision is not None and revision - since > IDEMPOTENCY_KEYS_REMEMBERED:
+    why = _why_forgotten(call.before, call.answered_by, revision or 0)
+    if access_version != call.access_version:  # credentials with other prefixes have other idempotency keys
+        why = "the client's credentials changed before its retry"
+    if why:
         call.before = None  # a caller that repeats the call has been told
         outcome = "twice" if reply.status == HTTPStatus.OK else "before its condition ceased to hold"
-        message = (
-            f"the write may have been carried out {outcome}: up to {revision - since:,} revisions passed before its retry, "
-            f"and the cluster remembers only {IDEMPOTENCY_KEYS_REMEMBERED:,} writes"
-        )
+        message = f"the write may have been carried out {outcome}: {why}"
         raise _ForgottenError("outcome_unknown", message, hint="read the key before you retry")
+
+
+def _why_forgotten(before: Position, cluster: str, revision: int) -> str:
+    """Return why a cluster at this revision may have forgotten a write that came after `before`, or an empty string."""
+    since = before.revision if before.cluster == cluster else 0
+    if revision - since <= IDEMPOTENCY_KEYS_REMEMBERED:
+        return ""
+    if before.cluster not in {"", cluster}:
+        return "another cluster has answered its retry, as after a restore"
+    passed = f"up to {revision - since:,}" if since else "an unknown number of"
+    return (
+        f"{passed} revisions passed before its retry, and the cluster remembers only {IDEMPOTENCY_KEYS_REMEMBERED:,} writes"
+    )
 
 
 def _applied(reply: Reply) -> int | None:

@@ -46,7 +46,7 @@ def public(error: CtlError, *, is_read: bool = False) -> RaftError:
         return TransportError(f"{error.message}; check the endpoint, the node's certificate and this client's CA (ca_file)")
     if error.code == "certificate_refused":
         return TransportError(f"{error.message}; use a valid certificate from the cluster's CA (cert_file and key_file)")
-    if not meaning.is_lasting and (is_worth_repeating(error) or meaning.may_have_taken_effect):
+    if not meaning.is_lasting and is_worth_repeating(error):
         return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, error.message, hint=hint))
     kind = {ExitCode.AUTH: AccessDenied, ExitCode.USAGE: Rejected}.get(error.exit_code, ConfigError)
     return kind(f"{error.message}; {hint}" if hint else error.message)

@@ -19,6 +19,7 @@ ROUNDS_WITH_GAP: Final = 5
 """How often the endpoints are asked for a history that some lack. A balancer needs several tries to reach each node."""
 _FIRST_PAUSE_S: Final = 0.05
 _PAUSE_MAX_S: Final = 0.5
+_LAST_ATTEMPT_S: Final = 0.25
 _GROWTH: Final = (1, 1, 2, 2, 4)
 """The factor of an attempt's time after each number of timeouts. If several attempts time out, the link may be slow."""
 _NODE_SHARE: Final = 0.8
@@ -47,7 +48,7 @@ class Call:
         once: Make one attempt. If it fails, the next call goes to the next endpoint.
         on_retry: Gets each error after which the call goes on.
         names_timeout: Whether an error mentions `timeout_s`, which makes sense only if the user has set it.
-        persists: Also wait out an internal error, or a server that is no node, because these endpoints have worked before.
+        persists: Also wait out an unexpected refusal, or a server that is no node, because these endpoints have worked before.
 
     Attributes:
         endpoint: Where the last attempt went.
@@ -58,6 +59,7 @@ class Call:
         errors: The last error of each endpoint.
         undecided: The number of attempts that may have taken effect without saying so.
         before: A position before the first of those attempts.
+        access_version: The version of the credentials at that time.
     """
 
     timeout_s: float
@@ -77,6 +79,7 @@ class Call:
     errors: dict[str, CtlError] = field(default_factory=dict)
     undecided: int = 0
     before: Position | None = None
+    access_version: int = 0
 
     @property
     def may_be_written(self) -> bool:
@@ -114,6 +117,11 @@ class Retries:
     @property
     def attempt_s(self) -> float:
         return self._attempt_s * _GROWTH[min(self._timeouts, len(_GROWTH) - 1)]
+
+    @property
+    def last_attempt_s(self) -> float:
+        """The time that is kept for the last attempt. With less, a clear refusal would turn into an unknown outcome."""
+        return min(_LAST_ATTEMPT_S, self._call.timeout_s / 10)
 
     def node_timeout_s(self, now: float) -> float:
         """Return after how long the node should give up an attempt that begins now."""

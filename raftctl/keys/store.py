@@ -93,18 +93,22 @@ class Store:
         _check_size("value", value, _VALUE_BYTES_MAX)
         headers = _condition(revision, create=create)
         return await self._caller.ask(
-            Request("PUT", _write_path(key, ttl_s), _revision, headers, value, is_write=True), call
+            Request("PUT", _write_path(key, ttl_s), _revision, headers, value, is_write=True, key=key), call
         )
 
     async def delete(self, key: bytes, call: Call, *, revision: int | None = None) -> None:
-        await self._caller.ask(Request("DELETE", _write_path(key), _revision, _condition(revision), is_write=True), call)
+        request = Request("DELETE", _write_path(key), _revision, _condition(revision), is_write=True, key=key)
+        await self._caller.ask(request, call)
 
     async def batch(self, operations: Iterable[Put | Delete | Check], call: Call) -> int:
         """Carry out all operations or none, and return their revision."""
+        operations = list(operations)
         body = msgspec.json.encode({"ops": [_encoded(operation) for operation in operations]})
         _check_size("encoded batch", body, _BATCH_BYTES_MAX)
         headers = {"content-type": "application/json"}
-        return await self._caller.ask(Request("POST", "/v1/kv?forward=proxy", _revision, headers, body, is_write=True), call)
+        key = as_bytes(operations[0].key)[:_KEY_BYTES_MAX] if operations else b""  # the node refuses an invalid batch
+        request = Request("POST", "/v1/kv?forward=proxy", _revision, headers, body, is_write=True, key=key)
+        return await self._caller.ask(request, call)
 
     async def renew(self, key: bytes, call: Call, *, revision: int, ttl_s: float) -> None:
         """Give a key a full ttl again, which counts from `call.sent_at`."""

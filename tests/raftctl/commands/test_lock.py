@@ -92,6 +92,26 @@ def test_a_waiter_outlasts_an_outage_but_not_its_credentials(raftctl, cluster):
     raftctl("lock k -- true", code=12)
 
 
+@pytest.mark.parametrize(
+    ("poll", "code"),
+    [(httpx.ConnectError("refused"), 12), (problem(401, "unauthorized"), 5)],
+    ids=["silent", "foreign"],
+)
+def test_a_waiter_asks_again_whether_another_cluster_is_the_successor(raftctl, cluster, poll, code):
+    """The waiter that goes on is ended by the refusal after that."""
+
+    def other_cluster(_request):
+        cluster.answers("/v1/status", *[poll] * 50, method="GET")
+        return problem(409, "other_cluster")
+
+    def take(_request):
+        cluster.answers(PATH, *[other_cluster] * 9, problem(403, "forbidden"), method="GET")
+        return problem(412, "precondition_failed")
+
+    cluster.answers(PATH, take, method="PUT")
+    raftctl("lock k -- true", code=code)
+
+
 def test_an_outage_at_the_timeout_is_not_reported_as_a_held_lock(raftctl, cluster):
     cluster.keys[b"k"] = HELD
     cluster.answers(PATH, *[problem(503, "no_quorum")] * 1000, method="GET")
@@ -125,7 +145,7 @@ def test_a_poll_that_finds_the_key_gone_as_the_command_ends_is_a_loss(raftctl, c
     told = threading.Event()
     monkeypatch.setattr(GuardedCommand, "stop", lambda _self: told.set())
     monkeypatch.setattr(GuardedCommand, "wait", lambda *_, **__: 0 if told.wait(60) else 1)
-    cluster.answers(PATH, problem(404, "key_not_found"), method="GET")
+    cluster.answers(PATH, *[problem(404, "key_not_found")] * 2, method="GET")  # one read precedes the write
     raftctl("lock k --ttl 1h -- true", code=9)
 
 

@@ -49,6 +49,7 @@ class Script:
         self.answers = list(answers)
         self.time = 0.0
         self.applied = START
+        self.probe_s = 0.0
         self.sent = []
         self.disconnected = []
         endpoints = Endpoints([f"http://{host}" for host in hosts], [f"http://{host}" for host in spares])
@@ -64,7 +65,10 @@ class Script:
         self.disconnected.append(endpoint)
 
     async def send(self, attempt):
-        if attempt.path == "/livez":
+        if not attempt.path.startswith(("/v1/kv", "/v1/changes")):
+            return Reply(503, {}, b"the balancer passes on only requests for keys")
+        if attempt.path == "/v1/kv/k?consistency=stale":
+            self.time += self.probe_s
             return reply(applied=self.applied)
         self.sent.append(attempt)
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
@@ -197,6 +201,46 @@ def test_what_others_wrote_while_the_client_was_idle_does_not_count():
     script.time += 60
     script.applied = 2 * START
     assert script.put() == 2 * START + 1
+
+
+def test_a_reply_of_the_balancer_does_not_make_a_retry_look_late():
+    assert Script(Reply(404, {}, b"no route"), HANGS, written()).put()
+
+
+def test_a_retry_in_a_restored_cluster_counts_no_revisions():
+    restored = written(2**45)
+    restored.headers["x-raft-cluster"] = "c2"
+    with pytest.raises(OutcomeUnknown, match="another cluster"):
+        Script(HANGS, restored).put()
+
+
+def test_a_retry_with_another_token_is_trusted_only_as_a_duplicate(tmp_path):
+    """A token with other prefixes has other idempotency keys."""
+    file = tmp_path / "token"
+
+    def replace(_attempt):
+        file.write_text(file.read_text() + "x")
+        return HANGS
+
+    file.write_text("first")
+    assert Script(replace, written(duplicate=True), token_file=file).put()
+    with pytest.raises(OutcomeUnknown, match="credentials"):
+        Script(replace, written(), token_file=file).put()
+
+
+def test_no_write_is_sent_without_time_for_its_reply():
+    script = Script(HANGS)
+    script.probe_s = 0.999
+    with pytest.raises(ForwardToLeader, match="too slowly"):
+        script.put(timeout_s=1)
+    assert script.sent == []
+
+
+def test_an_attempt_that_the_deadline_cuts_short_is_not_the_one_reported():
+    script = Script(HANGS)
+    with pytest.raises(OutcomeUnknown, match="http://a"):
+        script.put(timeout_s=2.5)
+    assert script.hosts == "ab"
 
 
 def test_a_call_that_is_passed_again_repeats_its_write():

@@ -145,7 +145,7 @@ async def test_requests_for_one_key_take_the_fast_path(node_url, monkeypatch):
     revision = await keys.put("a/b", "v", if_absent=True)
     await keys.get("a/b")
     await keys.delete("a/b", if_revision=revision)
-    assert {*parsed} == {"/livez"}
+    assert parsed == ["/v1/kv/a/b"]  # the conditional read before the first write
 
 
 async def test_odd_keys_stay_intact_across_pages(kind, node_url, monkeypatch):

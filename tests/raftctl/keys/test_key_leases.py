@@ -61,7 +61,7 @@ class Model:
         return self.reply(200, log_id=log_id(self.index), revision=self.index)
 
     async def send(self, driver, attempt):
-        if not attempt.path.startswith("/v1/kv/k"):
+        if attempt.path.endswith("consistency=stale"):
             return self.reply(200)
         self.sent.append(attempt)
         if faults := self.faults.get(attempt.method):
