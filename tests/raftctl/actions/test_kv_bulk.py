@@ -162,8 +162,10 @@ def test_an_empty_prefix_needs_an_override_and_spares_the_keys_of_raftctl(keys, 
 
 
 @pytest.mark.parametrize("line", ["kv delete", "kv delete a --prefix a", "kv delete --prefix a --if-revision 1"])
-def test_a_deletion_names_a_key_or_a_prefix(keys, raftctl, line):
+def test_a_deletion_names_a_key_or_a_prefix(keys, cluster, raftctl, line):
+    before = dict(cluster.keys)
     raftctl(f"{line} {CONFIRMED}", code=2)
+    assert cluster.keys == before
 
 
 def test_an_export_is_imported_from_a_pipe(keys, raftctl, monkeypatch):

@@ -196,6 +196,7 @@ def test_an_election_without_pre_vote_is_severe_while_there_is_a_leader(cluster,
 def test_an_election_without_pre_vote_is_moderate_without_a_leader(cluster, raftctl):
     cluster.lead(None)
     raftctl("elect --node 2 --no-pre-vote --yes")
+    assert raftctl("status -o json").data["leader"] == 2
 
 
 def test_elect_on_the_leader_changes_nothing_and_says_so(cluster, raftctl):
@@ -727,6 +728,7 @@ def test_a_bare_word_is_the_limit_of_a_purge_unless_upto_is_given(cluster, raftc
 @pytest.mark.parametrize("words", ["0", "db3", "2 --upto 40 --node 3"])
 def test_a_bare_word_that_fits_nowhere_is_2(cluster, raftctl, words):
     raftctl(f"purge-log {words} --yes", code=2)
+    assert [request for request in cluster.requests if request.method != "GET"] == []
 
 
 @pytest.mark.parametrize(("options", "is_noted"), [("", True), ("--node 1", False), ("--all", False)])

@@ -8,11 +8,13 @@ import io
 import os
 import subprocess
 import sys
+from operator import attrgetter
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from raftctl.session import Session
 from tests.raftctl.saved_files import as_saved
 
 CONTEXT = """current-context = "orders"
@@ -123,19 +125,41 @@ def test_without_a_home_nothing_is_read_and_the_error_names_the_unwritable_path(
 # -- times, lists, words ---------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("time", ["300", "300s", "5m", "5 min", "0.5 h", "1h30m", "5 Minutes"])
-def test_a_time_is_taken_as_people_write_it(cluster, raftctl, monkeypatch, time):
-    raftctl("health", f"--timeout={time}")
-    monkeypatch.setenv("RAFTCTL_TIMEOUT", time)
-    raftctl("health")
+@pytest.fixture
+def sessions(monkeypatch):
+    """The session of each command that has run."""
+    closed, close = [], Session.close
+    monkeypatch.setattr(Session, "close", lambda session: closed.append(session) or close(session))
+    return closed
 
 
 @pytest.mark.parametrize(
-    "line", ["timeout = 300", "timeout = 2.5", 'timeout = "5 min"', "request_timeout = 3", 'output = "Wide"', "nodes = {}"]
+    ("time", "seconds"),
+    [("300", 300), ("300s", 300), ("5m", 300), ("5 min", 300), ("0.5 h", 1800), ("1h30m", 5400), ("5 Minutes", 300)],
 )
-def test_values_of_a_context_are_taken_as_people_write_them(cluster, raftctl, line):
+def test_a_time_is_taken_as_people_write_it(cluster, raftctl, monkeypatch, sessions, time, seconds):
+    raftctl("health", f"--timeout={time}")
+    assert sessions[-1].timeout_s == seconds
+    monkeypatch.setenv("RAFTCTL_TIMEOUT", time)
+    raftctl("health")
+    assert sessions[-1].timeout_s == seconds
+
+
+@pytest.mark.parametrize(
+    ("line", "attribute", "value"),
+    [
+        ("timeout = 300", "timeout_s", 300),
+        ("timeout = 2.5", "timeout_s", 2.5),
+        ('timeout = "5 min"', "timeout_s", 300),
+        ("request_timeout = 3", "settings.request_timeout_s", 3),
+        ('output = "Wide"', "settings.output.value", "wide"),
+        ("nodes = {}", "has_timeout", False),
+    ],
+)
+def test_values_of_a_context_are_taken_as_people_write_them(cluster, raftctl, sessions, line, attribute, value):
     raftctl.config.write_text(f"{raftctl.config.read_text('utf-8')}{line}\n", "utf-8")
     raftctl("health")
+    assert attrgetter(attribute)(sessions[-1]) == value
 
 
 @pytest.mark.parametrize("route", ["/v1/status", "/v1/kv/a/b", "/livez", "/metrics", "/"])
@@ -231,8 +255,9 @@ def test_what_is_no_member_is_2(cluster, raftctl, member):
 
 @pytest.mark.parametrize("name", ["CONTEXT", "ENDPOINT", "TOKEN", "TOKEN_FILE", "TIMEOUT", "OUTPUT", "COLOR", "CACERT"])
 def test_an_empty_variable_is_none(cluster, raftctl, monkeypatch, name):
+    without_variable = raftctl("health").out
     monkeypatch.setenv(f"RAFTCTL_{name}", "")
-    raftctl("health")
+    assert raftctl("health").out == without_variable
 
 
 def test_an_empty_current_context_is_none(cluster, raftctl):

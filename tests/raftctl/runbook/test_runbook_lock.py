@@ -243,6 +243,7 @@ def test_it_can_be_taken_by_force_and_the_former_holder_notices(cluster, client,
 def test_a_key_that_is_not_ours_counts_as_expired(cluster, client):
     cluster.keys[KEY] = (b"somebody's value", 5)
     held_by(client, "one")
+    assert json.loads(cluster.keys[KEY][0])["run"] == "one"
 
 
 def test_a_resumed_run_keeps_the_lock_if_a_renewal_of_its_dead_process_commits_late(cluster, client, monkeypatch):

@@ -202,3 +202,4 @@ def test_a_transfer_waits_for_a_target_that_has_just_started(cluster, raftctl, c
     cluster.hooks.append(lambda _request: cluster.target(2).update(state="probe" if clock.now < well_at else "replicate"))
     raftctl("transfer-leader --to 2 --yes --dry-run", code=5)
     raftctl("transfer-leader --to 2 --yes")
+    assert cluster.leader == 2
