@@ -31,7 +31,7 @@ __all__ = ["Clock", "check_replicated", "check_upgrade", "in_memory"]
 RESTART_CHANCE: Final = 0.2
 SHOWN_CALLS: Final = 8
 _NEW_COMMANDS_BEFORE_ROLLBACK: Final = 3
-_CLEAR_FLAGS: Final = "clear the flag with a command, and call that command in before_rollback (docs/classes.md#roll-back)"
+_CLEAR_FLAGS: Final = "clear the flag with a command, and call that command in before_rollback (docs/deploys.md#roll-back)"
 SKIPPED_COMMANDS_MAX: Final = 8
 COMPARED_QUERIES: Final = 20
 """How many queries are asked before and after a node skips some commands."""

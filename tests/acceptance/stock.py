@@ -1,4 +1,4 @@
-"""The classes of docs/classes.md, for test_rollback.py."""
+"""The classes of docs/deploys.md, for test_rollback.py."""
 
 from __future__ import annotations
 

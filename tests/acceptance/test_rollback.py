@@ -1,4 +1,4 @@
-"""The steps of "Roll back" in docs/classes.md on real nodes, followed by a rebuild, a new node and the next deploy."""
+"""The steps of "Roll back" in docs/deploys.md on real nodes, followed by a rebuild, a new node and the next deploy."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_the_steps_leave_a_cluster_that_can_be_rebuilt_and_upgraded_again(make_c
         "`raftctl": shop.run,
         "Restart the nodes": lambda _: shop.deploy(Stock),
     }
-    steps = re.findall(r"^\d\. .*(?:\n {3}.*)*", sections("classes.md")["Roll back"], re.MULTILINE)
+    steps = re.findall(r"^\d\. .*(?:\n {3}.*)*", sections("deploys.md")["Roll back"], re.MULTILINE)
     for step, (words, action) in zip(steps, actions.items(), strict=True):
         assert words in step
         action(step)

@@ -31,7 +31,7 @@ def digests(cluster):
 
 
 def test_the_rows_are_those_of_the_docs():
-    page = (Path(__file__).parents[2] / "docs" / "classes.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "deploys.md").read_text()
     table = page.partition("| Change | What happens |")[2].partition("\n\n")[0]
     assert [*ALLOWED] == re.findall(r"^\| ([^|]+) \|", table, re.MULTILINE)
 

@@ -1,4 +1,4 @@
-"""Versions of one application, made from a template by the rows of the table in docs/classes.md."""
+"""Versions of one application, made from a template by the rows of the table in docs/deploys.md."""
 
 from __future__ import annotations
 

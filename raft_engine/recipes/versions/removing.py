@@ -34,9 +34,9 @@ from raft_engine.types.deploys import Needs
 
 _RETIRE: Final = (
     "the attribute is not proved harmless, so first deploy a version that does not use it, "
-    "and remove it in a second deploy (docs/classes.md#retire-a-flag)"
+    "and remove it in a second deploy (docs/deploys.md#retire-a-flag)"
 )
-_ROLL_BACK: Final = "to roll back, call prepare_deploy and take snapshots first (docs/classes.md#roll-back)"
+_ROLL_BACK: Final = "to roll back, call prepare_deploy and take snapshots first (docs/deploys.md#roll-back)"
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -166,5 +166,5 @@ def check_prepared(state: State, version: Program) -> None:
             "the attribute %s, which %s, keeps its value during the rollback, and takes effect again with the next deploy (hint: %s)",
             conflict.attribute,
             conflict.use,
-            "if it is a flag, call prepare_deploy(app, None), clear the flag, and prepare again (docs/classes.md#roll-back)",
+            "if it is a flag, call prepare_deploy(app, None), clear the flag, and prepare again (docs/deploys.md#roll-back)",
         )

@@ -128,7 +128,7 @@ class Replay:
             raise MissingAttribute(
                 f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
                 "this version can start only from a snapshot after the last such entry, "
-                "which a rollback or a removal takes after prepare_deploy() (docs/classes.md); "
+                "which a rollback or a removal takes after prepare_deploy() (docs/deploys.md); "
                 f"{OTHER_VERSION}"
             )
         self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")

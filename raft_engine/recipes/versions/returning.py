@@ -35,7 +35,7 @@ from raft_engine.types.deploys import Needs
 
 _ONE_AT_A_TIME: Final = (
     "roll back one version at a time, first to the version that keeps the attribute without using it "
-    "(docs/classes.md#roll-back)"
+    "(docs/deploys.md#roll-back)"
 )
 
 
@@ -144,7 +144,7 @@ def _check_older_than_retired_flags(state: State, version: Program) -> None:
             raise Rejected(
                 f"the version given to prepare_deploy lacks the attribute {data[0]}, which commands still read, "
                 f"and is older than the retired flag {flags[0]}, so no flag can turn those reads off; "
-                "roll back one version at a time, until a command can clear the flag (docs/classes.md#roll-back)"
+                "roll back one version at a time, until a command can clear the flag (docs/deploys.md#roll-back)"
             )
 
 
