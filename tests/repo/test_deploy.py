@@ -258,6 +258,6 @@ def test_no_kubernetes_command_can_overwrite_a_backup():
 
 
 def test_the_manifests_are_applied_again_only_to_a_healthy_cluster_and_with_its_size():
-    *_, size, apply, _status = commands(sections("kubernetes.md")["Upgrade without Helm"])
+    *_, size, apply, _status = commands(sections("../deploy/kubernetes/README.md")["Upgrade without Helm"])
     assert "{.spec.replicas}" in size
     assert apply.endswith("raftctl health --wait && kubectl apply -f deploy/kubernetes")

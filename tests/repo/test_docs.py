@@ -18,6 +18,7 @@ from tests.samples import sections
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")]
 PAGES += [*sorted((ROOT / "docs").rglob("*.md")), ROOT / "spec" / "README.md", ROOT / "benchmarks" / "README.md"]
+PAGES += [ROOT / "deploy" / "kubernetes" / "README.md"]
 MOVED = [ROOT / "docs" / name for name in ("formats.md", "operating.md")]
 """Pages that only lead on from an address that a release prints."""
 RELEASED_ADDRESSES = [

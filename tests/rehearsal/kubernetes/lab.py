@@ -19,12 +19,13 @@ NAMESPACE: Final = "data"
 """That of the operator's context. It is not `default`, which would hide a name that lacks its namespace."""
 LOGS: Final = ROOT / "build/rehearsal-kubernetes"
 GUIDE: Final = "kubernetes.md"
+MANIFESTS_GUIDE: Final = "../deploy/kubernetes/README.md"
 RAFTCTL: Final = "kubectl exec deploy/raftctl -- raftctl"
 
 
 def shown(heading: str, words: Mapping[str, object] | None = None) -> list[str]:
     """Return the commands in the code blocks of a section of the guide, with `words` in place of its examples."""
-    lines = commands(sections(GUIDE).get(heading, ""))
+    lines = commands((sections(GUIDE) | sections(MANIFESTS_GUIDE)).get(heading, ""))
     require(lines, f"{GUIDE} has no commands in a section {heading!r}")
     for example, real in (words or {}).items():
         require(any(example in line for line in lines), f"no command in {heading!r} of {GUIDE} contains {example!r}")
