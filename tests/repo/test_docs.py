@@ -25,8 +25,12 @@ RELEASED_ADDRESSES = [
     *("cli.md", "clients.md", "etcd.md", "formats.md", "internals/formats.md", "observing.md", "operating.md"),
     *("disaster.md#every-copy-is-damaged", "disaster.md#everything-is-gone", "disaster.md#two-clusters", "security.md"),
     *("classes.md#retire-a-flag", "classes.md#roll-back", "embedding.md#comparing-states", "rejoin.md#the-source"),
+    *("backups.md#restore-a-cluster", "classes.md#keep-a-cache", "kubernetes.md#replace-lost-secrets"),
+    *("kubernetes.md#add-nodes", "kubernetes.md#remove-nodes", "kubernetes.md#rebuild-a-node", "kubernetes.md#back-up"),
+    *("kubernetes.md#restore-a-backup", "kubernetes.md#recover-from-a-lost-majority", "http-api.md"),
+    *("kubernetes.md#change-settings-or-upgrade", "kubernetes.md#change-certificates-and-tokens"),
 ]
-"""What the programs of 0.1.0 to 0.6.0 print. Never remove an address."""
+"""What the programs of 0.1.0 to 0.7.0 print. Never remove an address."""
 SOURCES = [f"/{path.relative_to(ROOT)}" for path in tracked("*.py", "*.pyi")]
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 
