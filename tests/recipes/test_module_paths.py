@@ -67,6 +67,8 @@ def test_every_released_path_leads_to_a_module(released):
         "admission:PlainOnly",
         "replaying:MissingAttribute",
         "waiting:OverdueError",
+        "locks:LockLost",
+        "locks:LockBusy",
     ],
 )
 def test_an_error_is_stored_under_its_released_name(origin):
