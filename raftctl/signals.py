@@ -14,7 +14,9 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from types import FrameType
 from typing import Any, Final
 
@@ -35,6 +37,8 @@ _AGAIN_S: Final = 0.005
 """An interrupt that hits an import is tried again after this time; a module is loaded in a few
 milliseconds.
 """
+_SAME_SIGTERM_S: Final = 1.0
+"""A SIGTERM within this time of the first is a copy. One to a whole group or container arrives again through process 1."""
 
 _sigterm_came: Final[list[int]] = []
 """Not empty once SIGTERM has arrived. It is a list, so that the handler can change it without `global`."""
@@ -113,10 +117,17 @@ def interrupt(number: int, frame: FrameType | None) -> None:
     if number == signal.SIGTERM:
         _sigterm_came.append(number)
     if not _is_inside_import(frame):
+        if number == signal.SIGTERM:  # a copy must not interrupt the way to the rollback
+            _handle(number, partial(_interrupt_from, time.monotonic() + _SAME_SIGTERM_S))
         raise KeyboardInterrupt
     # A timer raises the signal again in a moment.
     _handle(signal.SIGALRM, lambda *_: signal.raise_signal(number))
     signal.setitimer(signal.ITIMER_REAL, _AGAIN_S)
+
+
+def _interrupt_from(earliest: float, number: int, frame: FrameType | None) -> None:
+    if time.monotonic() >= earliest:
+        interrupt(number, frame)
 
 
 def _is_inside_import(frame: FrameType | None) -> bool:

@@ -307,3 +307,18 @@ def test_an_interrupt_that_still_waits_when_the_end_is_settled_is_not_heard_any_
     monkeypatch.setattr(signals, "ignore_all", settled)
     raftctl("status")
     assert tried_again
+
+
+@pytest.mark.parametrize(("same_within_s", "expected"), [(3600, 1), (0, 2)], ids=["copy", "later"])
+def test_a_copy_of_sigterm_does_not_interrupt_again(monkeypatch, same_within_s, expected):
+    monkeypatch.setattr(signals, "_SAME_SIGTERM_S", same_within_s)
+    monkeypatch.setattr(signals, "_sigterm_came", [])
+    interrupts = 0
+    with signals.restored():
+        signals.interrupt_on_sigterm()
+        for _ in range(2):
+            try:
+                signal.raise_signal(signal.SIGTERM)
+            except KeyboardInterrupt:
+                interrupts += 1
+    assert interrupts == expected
