@@ -120,10 +120,16 @@ class Lease:
             while not renewal.verdicts:
                 begun = driver.now()
                 call = self._store.call(limit_s, attempt_s=limit_s, cluster=self._cluster, once=True)
-                attempts.append(driver.spawn(self._attempt(renewal, call, renewal.news), f"renewal-{self.name}"))
+                attempt = self._attempt(renewal, call, renewal.news)
+                try:
+                    attempts.append(driver.spawn(attempt, f"renewal-{self.name}"))
+                except RuntimeError:  # no thread can be started, as at a limit on tasks, so attempts cannot overlap
+                    call.timeout_s = self._patience_s
+                    await attempt
                 wait_s = max(min(self._patience_s, ends_at - begun), RETRY_AFTER_S)
                 if await renewal.news.wait(wait_s):
-                    attempts.pop().cancel()
+                    if attempts:
+                        attempts.pop().cancel()
                 else:
                     self.failure = CtlError("timed_out", f"{call.endpoint}: {no_answer(wait_s)}")
                     self._store.avoid(call.endpoint)

@@ -74,6 +74,7 @@ class KeyLock(Lease):
         value = msgspec.json.encode(LockHolder(operator_and_host(), os.getpid(), uuid.uuid4().hex))
         super().__init__(store, key, value, ttl_s, is_exclusive=True)
         self._answer_s = answer_s
+        self._has_poll_failed = False
         self.token = 0
         self.was_broken = False
         self._ended = self._driver.event()
@@ -172,13 +173,23 @@ class KeyLock(Lease):
         await self._driver.sleep(RETRY_AFTER_S)
 
     async def _wait_for_deletion(self, ends_at: float) -> bool:
-        """Make one long poll, and return whether the key is absent."""
+        """Make one long poll, and return whether the key is absent.
+
+        A failed poll is followed by a plain read, which a node answers even if it has no room for more polls.
+        """
         begun = self._driver.now()
         left_s = max(ends_at - begun, 0.0)
         call = Call(0.0 if left_s > _FAR_S else self._answer_s, names_timeout=False)
-        if await self._store.wait_for_change(self._key, call, revision=None, wait_s=min(_POLL_S, left_s)):
-            return True
-        await self._driver.sleep(min(begun + RETRY_AFTER_S, ends_at) - self._driver.now())  # a poll may end early
+        wait_s = 0.0 if self._has_poll_failed else min(_POLL_S, left_s)
+        self._has_poll_failed = False
+        try:
+            if await self._store.wait_for_change(self._key, call, revision=None, wait_s=wait_s):
+                return True
+        except CtlError:
+            self._has_poll_failed = wait_s > 0
+            raise
+        pause_s = _RETRY_WAIT_AFTER_S if call.errors else RETRY_AFTER_S
+        await self._driver.sleep(min(begun + pause_s, ends_at) - self._driver.now())  # a poll may end early
         return False
 
     async def find_holder(self) -> Holder:

@@ -115,14 +115,15 @@ class Store:
         await self._caller.ask(Request("PATCH", _write_path(key, ttl_s), _revision, _condition(revision)), call)
 
     async def wait_for_change(self, key: bytes, call: Call, *, revision: int | None, wait_s: float) -> bool:
-        """Return True as soon as a key is absent, or has another revision than a given one. False may come early."""
+        """Return True as soon as a key is absent, or has a later revision than a given one. False may come early."""
         headers = {"if-none-match": "*" if revision is None else f'"{revision}"'}
 
         def has_changed(reply: Reply, url: str) -> bool:
             if reply.status == HTTPStatus.NOT_MODIFIED:
                 return False
             found = _value(reply, url)
-            return found is None or revision not in {None, found.revision}  # a proxy may drop the condition
+            # A proxy may drop the condition or the ETag, or may answer from its cache.
+            return found is None or (revision is not None and found.revision > revision)
 
         return await self._caller.ask(Request("GET", _path(key), has_changed, headers, wait_s=wait_s), call)
 

@@ -9,6 +9,7 @@ import json
 import math
 import os
 import threading
+from unittest import mock
 
 import pytest
 
@@ -150,6 +151,57 @@ def test_a_refused_poll_is_no_loss_and_does_not_move_the_renewals(model):
         model.ahead_s = 0.21 * HOUR
         wait_until(lambda: len(model.endpoints_of("PATCH")) == 2, "a renewal")
     assert model.endpoints_of("PATCH") == [URLS[0]] * 2
+
+
+@pytest.mark.parametrize("etag", ["", '"1"'], ids=["dropped", "cached"])
+def test_a_poll_without_a_later_revision_is_no_loss(model, etag):
+    async def through_proxy(_driver, attempt):
+        reply = model.apply(attempt)
+        return Reply(reply.status, {**reply.headers, "etag": etag}, reply.body)
+
+    model.faults["GET"] = [through_proxy, model.hang]
+    with lock() as held:
+        wait_until(lambda: not model.faults["GET"] or not held.is_held, "the polls")
+
+
+def test_a_waiter_takes_a_free_lock_while_its_only_endpoint_refuses_polls(model, monkeypatch):
+    async def without_room(driver, attempt):
+        if model.value == b"theirs":
+            model.write(None)
+        return model.apply(attempt) if "wait=0ms" in attempt.path else await model.refuse(driver, attempt)
+
+    monkeypatch.setattr(locking, "_RETRY_WAIT_AFTER_S", 0.0)
+    model.write(b"theirs")
+    model.faults["GET"] = [without_room] * 10
+    with Keys(URLS[0]).lock("k", ttl_s=HOUR):
+        assert [attempt.method for attempt in model.sent[:4]] == ["PUT", "GET", "GET", "PUT"]
+
+
+@pytest.mark.parametrize("arguments", [("lock", "k"), ("register", "k", "v")], ids=["lock", "register"])
+def test_renewals_go_on_while_no_thread_can_be_started(model, monkeypatch, arguments):
+    with getattr(Keys(URLS), arguments[0])(*arguments[1:], ttl_s=HOUR), monkeypatch.context() as patch:
+        before = len(model.endpoints_of("PATCH"))
+        patch.setattr(threading.Thread, "start", mock.Mock(side_effect=RuntimeError("can't start new thread")))
+        model.faults["PATCH"] = [model.refuse]
+        model.ahead_s = 0.21 * HOUR
+        wait_until(lambda: model.endpoints_of("PATCH")[before:] == URLS, "a renewal")
+
+
+def test_a_release_that_a_balancer_repeats_is_no_loss(model):
+    async def repeat_and_fail(driver, attempt):
+        model.apply(attempt)
+        return await model.refuse(driver, attempt)
+
+    model.faults["DELETE"] = [repeat_and_fail]
+    with lock():
+        pass
+    assert model.endpoints_of("DELETE") == URLS
+
+
+def test_a_refused_release_does_not_hide_a_loss(model):
+    model.faults = {"GET": [model.hang], "DELETE": [model.refuse]}
+    with pytest.raises(LockLost), lock():
+        model.write(None)
 
 
 def test_a_thread_learns_of_a_loss_while_all_requests_hang(model):
