@@ -287,7 +287,7 @@ _OPERATE: Final = {
     ),
     "member start": _changing("maintenance.start_engine", example="3 --yes", instead="start the process of the member"),
     "replace-node": _changing(
-        "maintenance.replace_node", "Replace a voter, dead or alive, with a new node.",
+        "maintenance.replace_node", "Replace a voter, dead or alive, with a new node.", Listed.BY_NAME,
         example="3 --with https://10.0.0.4:9101 --dry-run", explains=True, needs=Needs.LOCK,
         etcd=Works(
             "Replace a member, dead or alive, with a new one.\n\nYou are asked to start the new one, with the options "
@@ -316,7 +316,7 @@ _OPERATE: Final = {
         ),
     ),
     "kv": Entry(
-        summary="Read and write the bundled key-value store.", listed=Listed.BY_NAME, instead="etcdctl get, put and del, also with --prefix",
+        summary="Read and write the bundled key-value store.", instead="etcdctl get, put and del, also with --prefix",
     ),
     "kv get": Entry("kv.get", example="greeting"),
     "kv put": _changing("kv.put", example="greeting hello", instead="etcdctl put; for a ttl, etcdctl lease grant and put --lease"),
@@ -327,7 +327,7 @@ _OPERATE: Final = {
     "kv export": _changing("kv_bulk.export", example="config/ --to config.jsonl"),
     "kv import": _changing("kv_bulk.import_keys", example="config.jsonl --dry-run"),
     "lock": _changing(
-        "lock.lock", "Run a command on one machine at a time.", Listed.BY_NAME, example="jobs/report -- date",
+        "lock.lock", "Run a command on one machine at a time.", example="jobs/report -- date",
         uses={"To give up if the lock is held": "jobs/report --timeout 0 -- date"}, runs_program=True,
         instead="etcdctl lock NAME COMMAND",
     ),

@@ -435,9 +435,7 @@ def _write_footer_of_program(ctx: Any, formatter: Any, example_lines: Sequence[s
     lines = [*example_lines, "More: raftctl help COMMAND | commands | options | exit-codes | json | cli"]
     if help_describes_etcd(ctx):
         lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
-    # The program's own help fills the screen, so only a footer of one line leaves room for an empty line.
-    if len(lines) == 1:
-        formatter.write_paragraph()
+    # The program's own help fills the screen, so no empty line precedes its footer.
     formatter.write("".join(f"{line}\n" for line in lines))
 
 

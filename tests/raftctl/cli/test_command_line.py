@@ -35,6 +35,7 @@ def test_help_begins_with_the_main_commands_and_omits_duplicates(raftctl):
     out = raftctl("--help").out
     listed = re.findall(r"^  ([a-z-]+)  ", out, re.MULTILINE)
     assert listed[:3] == ["trigger", "purge-log", "rejoin-node"]
+    assert {"kv", "lock"} <= {*listed}
     unlisted = {*subcommands("")} - {*listed, *re.findall(r"[a-z-]+", " ".join(re.findall("also: (.*)", out)))}
     triggers = {"elect", "heartbeat", "snapshot", "transfer-leader", "allow-next-revert"}
     assert unlisted == {*triggers, "nodes", "config", "compact", "defragment", "alarm"}
