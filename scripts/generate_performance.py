@@ -20,6 +20,7 @@ from scripts.performance_plot import plot
 from scripts.published_results import (
     AT_LEADER,
     BUSY_LOAD,
+    BUSY_REBUILD,
     BYTES,
     CONNECT,
     COORDINATION,
@@ -35,7 +36,6 @@ from scripts.published_results import (
     below,
     caveats,
     read,
-    usual_run,
 )
 
 PAGE: Final = Path("docs/performance.md")
@@ -75,7 +75,7 @@ _OUTAGES: Final = {
 }
 _HEADLINE: Final = {
     **{
-        f"secured {title}": SECURED + title
+        title: SECURED + title
         for title in (
             "PUT",
             "PUT with an `Idempotency-Key`",
@@ -83,28 +83,9 @@ _HEADLINE: Final = {
             "linearizable GET",
         )
     },
-    "write outage after kill -9 of the leader": f"kill -9 of the leader: {OUTAGE}",
-    **{f"rebuild a node with {size}": f"{prefix}{_REJOIN}until a voter" for size, prefix in _SIZES.items()},
-    "writes through `connect`, one thread": f"{CONNECT}writes, 1 thread",
-    "writes through `connect`, 16 threads": f"{CONNECT}writes, 16 threads",
+    "rebuild and verify a node with 1 GiB, at 500 puts/s": BUSY_REBUILD,
+    "time without failure tolerance in that rebuild": f"{BYTES}{_REJOIN}without failure tolerance, at 500 puts/s, with TLS",
 }
-_TOPICS: Final = {
-    f"^{SECURED}PUT, one": "a single writer on a secured cluster",
-    f"^{TRANSFER}": "a planned transfer of leadership",
-    "^frozen disk": "failover when the leader's disk hangs",
-    "watcher at the leader$": "a watcher at the leader",
-    "watcher at a follower$": "a watcher at a follower",
-    "watcher at .*, without pauses": "a watcher of rapid writes",
-    f"^{CONNECT}writes, 1 ": "a single writer through `connect`",
-    f"^{CONNECT}linearizable reads, 1 task": "a single asyncio reader through `connect`",
-    "hand-overs of one lock": "a contended lock",
-    "verify a backup": "verifying a backup",
-    "delete a prefix": "deleting a prefix",
-    "percentile beside nothing": "a writer's 99th percentile on a large store",
-    f"^{KEYS}{_REJOIN}": "rebuilding a node with a million small keys",
-    f"^{BYTES}{_REJOIN}": "rebuilding a node with large values",
-}
-"""How the README names the losses in the rows that match a pattern. It names any other loss by the title of its row."""
 _MACHINE_LIMITS: Final = {"backup": "copy, SHA-256 and sync", "digest": "SHA-256 of the bytes"}
 _CPU_TIMES: Final = {
     "processor time of the leader outside the kernel for a lone PUT": "user CPU time of the leader for a single PUT",
@@ -291,32 +272,40 @@ def _gain_of_compiling(rows: Rows) -> str:
 
 def _headline(rows: Rows, sections: dict[str, Rows]) -> str:
     shown = {title: rows[name] for title, name in _HEADLINE.items()}
-    run = usual_run(rows)
+    versions = " or ".join(sorted({row.run.version for row in shown.values()}))
+    processors = " or ".join(sorted({row.run.about["machine"].partition(" of ")[0] for row in shown.values()}))
     heading = _paragraph(
-        f"These medians are for the [compiled build](docs/raft-engine.md#the-compiled-build) of {run.version}, with fsync",
-        f"on both sides. Three nodes and their clients share {run.about['machine'].partition(' of ')[0]}.",
-        "The secured rows have TLS on both ports, a token for one prefix, and 64 requests under way. etcd has no",
-        "idempotency keys, so its requests lack them. The other rows have neither TLS nor tokens.",
+        f"The table compares the [compiled build](docs/raft-engine.md#the-compiled-build) of {versions} with etcd. Both use",
+        f"fsync, and TLS on both ports. Three nodes and their clients share {processors}. The rates are for 64 concurrent",
+        "requests with a token for one prefix, and the rebuild uses no tokens. etcd has no idempotency keys, so its requests",
+        "lack them.",
         *caveats(shown.values()),
     )
     lines = (
-        (title, row.figure() + row.run.footnote, f"{row.figure(row.best_peer)} ({row.peer_title})")
+        (title + row.sign_of_rounds, row.figure(), row.figure(row.best_peer) + (row.interface and f" ({row.interface})"))
         for title, row in shown.items()
     )
-    losses = _losses(sections | {"unsecured": _titled(rows, _RATES)})
-    return f"{heading}\n\n{table(('measurement', 'raft_engine', 'peer'), lines)}" + _note(losses)
+    worst = _worst_loss(sections | {"unsecured": _titled(rows, _RATES)})
+    return f"{heading}\n\n{table(('measurement', 'raft_engine', 'etcd'), lines)}" + _note(worst)
 
 
-def _losses(sections: dict[str, Rows]) -> str:
-    topics = {
-        next((topic for pattern, topic in _TOPICS.items() if re.search(pattern, row.name)), title): None
-        for rows in sections.values()
-        for title, row in rows.items()
-        if row.is_loss
-    }
-    if not topics:
+def _worst_loss(sections: dict[str, Rows]) -> str:
+    """Return the sentences about the lost row with the worst ratio."""
+    losses = [(title, row) for rows in sections.values() for title, row in rows.items() if row.is_loss]
+    with_ratio = [(title, row) for title, row in losses if row.best_peer in row.data["ratios"]]
+    if not with_ratio:
         return ""
-    return f"Over all measurements, etcd or ZooKeeper is more than {100 * (EQUAL_WITHIN - 1):.0f} % better for {_listed(topics)}."
+    title, row = min(with_ratio, key=lambda loss: loss[1].advantage(loss[1].best_peer))
+    if _REJOIN in row.name:
+        title = f"rebuild a node, {title}"
+    elif row.name.startswith(CONNECT):
+        title += ", through `connect`"
+    rounds = "a single round" if row.is_single_round else f"{len(row.samples['ours'])} rounds"
+    return (
+        f"etcd or ZooKeeper is more than {100 * (EQUAL_WITHIN - 1):.0f} % better in {len(losses)} of the published "
+        f"measurements, which include clusters without TLS. The worst ratio is {1 / row.advantage(row.best_peer):.2f}, for "
+        f'"{title}": {row.figure()} against {row.figure(row.best_peer)} ({row.peer_title}), in {rounds} of {row.run.version}.'
+    )
 
 
 # -- benchmarks/README.md --------------------------------------------------------------------------

@@ -7,6 +7,7 @@ import math
 from typing import Final
 
 from scripts.published_results import (
+    BUSY_REBUILD,
     BYTES,
     CONNECT,
     COORDINATION,
@@ -31,8 +32,8 @@ SHOWN: Final = {
     "outage after kill -9 of the leader": f"kill -9 of the leader: {OUTAGE}",
     "outage in a planned transfer": TRANSFER + OUTAGE,
     "outage under a frozen disk": f"frozen disk of the leader: {OUTAGE}",
-    "rebuild, a million small keys": f"{KEYS}rejoin, until a voter",
-    "rebuild, 1 GiB of large values": f"{BYTES}rejoin, until a voter",
+    "idle rebuild, a million small keys": f"{KEYS}rejoin, until a voter",
+    "rebuild under writes, 1 GiB, TLS": BUSY_REBUILD,
     "backup, 1 GiB of large values": f"{BYTES}backup",
     "memory of a node after the puts": "memory of a node after these loads (largest of three)",
 }
@@ -53,7 +54,9 @@ def plot(rows: Rows) -> str:
     """Return an SVG with both figures and a bar for each row of `SHOWN`."""
     shown = {title: rows[name] for title, name in SHOWN.items()}
     bottom = _TOP_Y + len(shown) * _STEP
-    notes = ["The figures are medians. The bars are logarithmic, and end at a factor of five.", *caveats(shown.values())]
+    notes = ["The bars are logarithmic, and end at a factor of five.", *caveats(shown.values())]
+    if versions := sorted({row.run.version for row in shown.values() if row.run.footnote}):
+        notes.append(f"† marks a separate run of {' or '.join(versions)}.")
     heading = f"raft_engine and its peers: {usual_run(rows).version}, compiled, three nodes"
     return "\n".join(
         [
@@ -84,7 +87,7 @@ def _line(title: str, row: Row, y: int) -> list[str]:
         left, colour, label = _MIDDLE_X - width, _ORANGE, _text(_MIDDLE_X - width - 8, y, verdict, _ORANGE, "end")
     return [
         f'<path d="M16 {y - 18}H{_WIDTH - 16}" stroke="#e4e7eb"/>',
-        _text(16, y, title + row.run.footnote),
+        _text(16, y, title + row.run.footnote + row.sign_of_rounds),
         _text(_OURS_X, y, row.figure(), anchor="end"),
         _text(_PEER_X, y, row.figure(row.best_peer), anchor="end"),
         _text(_PEER_X + 10, y, row.peer_title, _GREY),

@@ -21,12 +21,14 @@ CONNECT: Final = "connect: "
 COORDINATION: Final = "coordination: "
 TRANSFER: Final = "planned transfer of leadership: "
 OUTAGE: Final = "time without a successful write (median)"
+BUSY_REBUILD: Final = f"{BYTES}rejoin, until compared, at 500 puts/s, with TLS"
 ZOOKEEPER: Final = "ZooKeeper with kazoo"
 AT_LEADER: Final = f"{ZOOKEEPER} at its leader"
 ETCD_VERSION: Final = re.compile(r"etcd ([\d.]+)")
 EQUAL_WITHIN: Final = 1.05
 """Two figures that differ by no more than this factor count as equal."""
 BUSY_LOAD: Final = 0.5
+SINGLE_ROUND: Final = " ‡"
 
 _BEST_ETCD: Final = "best etcd"
 _GRPC: Final = "best etcd gRPC"
@@ -112,6 +114,15 @@ class Row:
         return f"{count} of {self.run.about['seconds']:g} s" if is_timed else str(count)
 
     @property
+    def is_single_round(self) -> bool:
+        return len(self.samples["ours"]) == 1
+
+    @property
+    def sign_of_rounds(self) -> str:
+        """What follows the title of a row that is shown without its number of rounds."""
+        return SINGLE_ROUND if self.is_single_round else ""
+
+    @property
     def best_peer(self) -> str | None:
         """The etcd or the ZooKeeper that was best in this row, of all versions and interfaces."""
         compared = self.data["ratios"]
@@ -188,11 +199,10 @@ def usual_run(rows: Rows) -> Run:
 def caveats(rows: Iterable[Row]) -> list[str]:
     """Return the sentences that a reader needs who sees these rows without the table of runs."""
     shown = list(rows)
-    sentences = []
+    exception = f", but{SINGLE_ROUND} marks a single round" if any(row.is_single_round for row in shown) else ""
+    sentences = [f"The figures are medians of several rounds{exception}."]
     if any(row.interface == "gateway" for row in shown):
         sentences.append('In rows with "gateway", etcd was reached through its JSON gateway, which is slower than gRPC.')
-    if versions := sorted({row.run.version for row in shown if row.run.footnote}):
-        sentences.append(f"† marks a separate run of {' or '.join(versions)}.")
     if any(row.run.was_busy for row in shown):
         sentences.append("The machine was busy when some or all of these runs began.")
     return sentences

@@ -9,7 +9,7 @@ import pytest
 
 from scripts import generate_performance, published_results
 from scripts.generate_performance import DEVELOPERS_PAGE, PAGE, PLOT, README
-from scripts.published_results import BYTES, KEYS, OUTAGE, PUBLISHED, SECURED, TRANSFER, Row
+from scripts.published_results import BUSY_REBUILD, BYTES, OUTAGE, PUBLISHED, SECURED, TRANSFER, Row
 
 QUIET = {"date": "2030-01-01", "version": "9.0.0", "machine": "8 processors of Z80", "busy_before": 0.04, "seconds": 7.0}
 
@@ -75,18 +75,32 @@ def test_pieces_of_one_version_and_machine_get_no_footnote(pages_with):
 
 def test_a_row_of_another_version_or_of_a_busy_run_says_so(pages_with):
     earlier = {"date": "2029-01-01", "version": "8.0.0", "machine": QUIET["machine"], "load_before": 3.4}
-    pages = pages_with({f"{KEYS}rejoin, until a voter": {"about": earlier}})
+    pages = pages_with({BUSY_REBUILD: {"about": earlier}})
     assert "| 8.0.0 † | 8 processors of Z80 | load average 3.40, **busy** |" in pages[PAGE]
+    assert "† marks a separate run of version 8.0.0." in pages[PLOT]
+    assert "of version 8.0.0 or version 9.0.0" in pages[README]
     for text in (pages[README], pages[PLOT]):
-        assert "† marks a separate run of version 8.0.0." in text
         assert "was busy" in text
 
 
-@pytest.mark.parametrize(("ratio", "is_loss"), [(0.5, False), (1.04, False), (2.0, True)])
-def test_the_readme_names_the_losses_of_the_run(pages_with, ratio, is_loss):
-    changed = beside_etcd([ratio], [1], ratio)
-    readme = pages_with({f"frozen disk of the leader: {OUTAGE}": changed, f"{BYTES}list keys": changed})[README]
-    assert ("disk hangs" in readme, "list keys (1 GiB of large values)" in readme) == (is_loss, is_loss)
+@pytest.mark.parametrize(
+    ("rate", "worst"),
+    [
+        (50, '80.00, for "list keys (1 GiB of large values)"'),
+        (10, '100.00, for "PUT": 10/s against 1,000/s (etcd), in a single round of version 9.0.0.'),
+    ],
+)
+def test_the_readme_gives_the_worst_ratio_of_times_and_rates(pages_with, rate, worst):
+    changes = {f"{BYTES}list keys": beside_etcd([80], [1], 80), f"{SECURED}PUT": beside_etcd([rate], [1000], rate / 1000)}
+    assert f"The worst ratio is {worst}" in pages_with(changes)[README]
+
+
+@pytest.mark.parametrize(("rounds", "sign"), [(1, " ‡"), (3, "")])
+def test_a_single_round_is_not_called_a_median(pages_with, rounds, sign):
+    pages = pages_with({BUSY_REBUILD: beside_etcd([40_000] * rounds, [20_000] * rounds, 2)})
+    assert f"at 500 puts/s{sign} | 40 s | 20 s |" in pages[README]
+    assert f"1 GiB, TLS{sign}<" in pages[PLOT]
+    assert ("‡ marks a single round" in pages[README]) == bool(sign)
 
 
 def test_the_worst_transfer_and_the_lost_puts_are_shown_for_both_systems(pages_with):
