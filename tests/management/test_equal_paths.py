@@ -253,6 +253,19 @@ async def test_a_distrusted_connection_cannot_go_on_writing(fast):
         assert client.statuses == [200, 401]
 
 
+async def test_pipelining_does_not_keep_a_distrusted_connection_open(fast):
+    request = request_of("PUT a")
+    with fast.connected(certificate_of("write")) as client:
+        client.connection.data_received(request)
+        client.connection.distrust()
+        for _ in range(100):
+            if not (client.pipe.is_closed or client.pipe.is_paused):
+                client.connection.data_received(request * 2)
+            await asyncio.sleep(0)
+        assert len(fast.commands) <= 3
+        assert client.pipe.is_closed
+
+
 @pytest.mark.parametrize("method", QUERIES)
 async def test_a_request_ends_at_its_own_timeout(fast, method):
     async def check_just_before(connection):

@@ -247,6 +247,8 @@ class Connection(ParsingConnection):
             self._hold(data)
             return
         left_over = self.parse(data)
+        if self.trust.has_ended:  # a client that always has a request waiting would otherwise stay connected
+            super().shutdown()
         if left_over:
             self._hold(left_over)
 
