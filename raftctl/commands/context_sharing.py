@@ -21,7 +21,7 @@ import msgspec
 
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, read_credentials
-from raftctl.advice import FILE, NAME, Advice, Command, Labelled
+from raftctl.advice import FILE, NAME, Advice, Command
 from raftctl.commands.credential_steps import check_confirmed
 from raftctl.commands.options import argument, option
 from raftctl.config.access_file import VERSION, AccessFile, read_access
@@ -110,7 +110,8 @@ def _show_exported(session: Session, name: str, path: Path, endpoints: Sequence[
         session.output.show("plan", data, [f"would write {printable(str(path))}"], names=[path])
         return
     text = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. The recipient runs:"
-    view: list[Part] = [session.output.prose(text), Labelled("  ", Command("context import", path.name))]
+    # As text, the command does not get the sender's --config, which the recipient lacks.
+    view: list[Part] = [session.output.prose(text), f"  {Command('context import', path.name)}"]
     session.output.show("context", data, view, names=[path])
 
 

@@ -43,6 +43,12 @@ def colleague(raftctl, tmp_path, monkeypatch):
     return run
 
 
+def test_the_recipient_is_not_sent_to_the_configuration_of_the_sender(raftctl):
+    raftctl("--config mine.toml context import", str(FILE))
+    exported = raftctl("--config mine.toml context export --cert certs/client-bob.crt --to other.toml")
+    assert exported.out.splitlines()[-1] == "  raftctl context import other.toml"
+
+
 def files_of_bob():
     return [Path("certs", name).read_bytes() for name in ("ca.crt", "client-bob.crt", "client-bob.key")]
 
