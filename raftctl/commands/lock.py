@@ -99,7 +99,11 @@ def _busy(key_lock: KeyLock, key: str) -> CtlError:
     holder = run(key_lock.find_holder())
     hint = Advice("to wait for the lock, use a longer --timeout or none")
     if holder.is_foreign:
-        hint = Advice("choose another key", "to see whether this one expires", Command("kv list", key, expiring=True))
+        hint = Advice(
+            "wait if the key expires, or else choose another key",
+            "to see whether it expires",
+            Command("kv list", key, expiring=True),
+        )
     return CtlError("locked", f"{holder.sentence}; the command was not started", hint=hint)
 
 
