@@ -9,7 +9,7 @@ from typing import Self
 
 from raftctl.keys.awaited_blocks import AsyncLock, locked
 from raftctl.keys.base import BaseKeys
-from raftctl.keys.blocks import registered
+from raftctl.keys.blocks import AsyncBlock, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Update
 from raftctl.keys.tasks import AsyncioDriver
@@ -128,7 +128,7 @@ class AsyncKeys(BaseKeys):
             value: The value, such as the address of this process.
             ttl_s: How long the key outlives a process that dies or is cut off, from 1 s to 24 h.
         """
-        return registered(self._store, as_bytes(key), as_bytes(value), ttl_s)
+        return AsyncBlock("register", registered(self._store, as_bytes(key), as_bytes(value), ttl_s))
 
     def lock(
         self, key: str | bytes, *, ttl_s: float = 15.0, wait_s: float | None = None
@@ -142,7 +142,7 @@ class AsyncKeys(BaseKeys):
             ttl_s: How long the lock outlives its holder, from 5 s to 24 h.
             wait_s: How long to wait for other holders before `LockBusy` is raised. None waits without limit.
         """
-        return locked(self._store, as_bytes(key), ttl_s, wait_s)
+        return AsyncBlock("lock", locked(self._store, as_bytes(key), ttl_s, wait_s))
 
     async def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> AsyncIterator[Item]:
         """Yield the keys that begin with a prefix, in the order of their bytes.

@@ -17,7 +17,7 @@ class AsyncLock(blocks.BaseLock):
 @asynccontextmanager
 async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -> AsyncIterator[AsyncLock]:
     """Hold a lock inside the block. A loss ends the block like a timeout, which leaves other cancellations intact."""
-    async with blocks.locked(store, key, ttl_s, wait_s, lambda lock: lock) as lock:
+    async with blocks.locked(store, key, ttl_s, wait_s, lambda lock: lock, caller=asyncio.current_task) as lock:
         interruption = asyncio.timeout(None)
 
         async def interrupt_at_loss() -> None:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
+import threading
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from typing import Self
 
 from raftctl.keys.base import BaseKeys
-from raftctl.keys.blocks import Lock, locked, registered
+from raftctl.keys.blocks import AsyncBlock, Lock, locked, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Updates
 from raftctl.keys.threads import ThreadDriver, entered, iterate, run
@@ -151,7 +152,7 @@ class Keys(BaseKeys):
             value: The value, such as the address of this process.
             ttl_s: How long the key outlives a process that dies or is cut off, from 1 s to 24 h.
         """
-        return entered(registered(self._store, as_bytes(key), as_bytes(value), ttl_s))
+        return entered(AsyncBlock("register", registered(self._store, as_bytes(key), as_bytes(value), ttl_s)))
 
     def lock(self, key: str | bytes, *, ttl_s: float = 15.0, wait_s: float | None = None) -> AbstractContextManager[Lock]:
         """Return a `with` block that holds a lock. It excludes other such blocks and `raftctl lock`, and is not reentrant.
@@ -168,7 +169,8 @@ class Keys(BaseKeys):
             LockBusy: The lock did not become free within `wait_s`.
             LockLost: The block has ended without another exception, but the lock was not held all the time.
         """
-        return entered(locked(self._store, as_bytes(key), ttl_s, wait_s, Lock))
+        block = locked(self._store, as_bytes(key), ttl_s, wait_s, Lock, caller=threading.get_ident)
+        return entered(AsyncBlock("lock", block))
 
     def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> Iterator[Item]:
         """Yield the keys that begin with a prefix, in the order of their bytes.

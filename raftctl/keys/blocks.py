@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import math
+import os
+import warnings
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from typing import TypeVar
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from types import TracebackType
+from typing import Final, Generic, TypeVar
 
 from raft_engine.common.ttl_keys import TTL_MAX_S
 from raft_engine.errors import LockBusy, LockLost
@@ -18,6 +21,32 @@ from raftctl.keys.store import Store
 from raftctl.keys.threads import run
 
 T = TypeVar("T")
+
+_holders: Final[set[tuple[Store, bytes, int, object]]] = set()
+"""The client, the key, the process, and the thread or task of each lock that a block holds."""
+
+
+class AsyncBlock(Generic[T]):
+    """A block that warns if it is never entered, because its caller may believe that it has the key."""
+
+    def __init__(self, call: str, block: AbstractAsyncContextManager[T]) -> None:
+        self._call = call
+        self._block = block
+        self._was_entered = False
+
+    async def __aenter__(self) -> T:
+        self._was_entered = True
+        return await self._block.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        return await self._block.__aexit__(kind, error, traceback)
+
+    def __del__(self) -> None:
+        if not self._was_entered:
+            text = f"{self._call}() had no effect; use it in a `with` statement, or in `async with` for AsyncKeys"
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
 
 
 class BaseLock:
@@ -63,18 +92,33 @@ async def registered(store: Store, key: bytes, value: bytes, ttl_s: float) -> As
 
 @asynccontextmanager
 async def locked(
-    store: Store, key: bytes, ttl_s: float, wait_s: float | None, view: Callable[[KeyLock], T]
+    store: Store,
+    key: bytes,
+    ttl_s: float,
+    wait_s: float | None,
+    view: Callable[[KeyLock], T],
+    *,
+    caller: Callable[[], object],
 ) -> AsyncIterator[T]:
-    """Hold a lock inside the block, which gets a `view` of it."""
+    """Hold a lock inside the block, which gets a `view` of it. `caller` returns the present thread or task."""
     with public_errors():
         _check_lock(key, ttl_s, wait_s)
     lock = KeyLock(store, key, ttl_s, answer_s=store.timeout_s)
+    holder = (store, key, os.getpid(), caller())
+    if wait_s is None and holder in _holders:  # no error, because another thread may end the first block
+        logger.warning(
+            "this thread or task waits for the lock %s, which it already holds; locks are not reentrant", lock.name
+        )
     try:
         with public_errors(is_read=True):  # the outcome is never unknown: the caller has no lock
             if not await lock.acquire(math.inf if wait_s is None else wait_s, store.timeout_s):
                 raise LockBusy((await lock.find_holder()).sentence)
         lock.keep()
-        yield view(lock)
+        try:
+            _holders.add(holder)
+            yield view(lock)
+        finally:
+            _holders.discard(holder)
         was_held = lock.is_held or lock.is_inherited
     finally:
         await _release(lock)

@@ -111,6 +111,42 @@ def test_a_lock_gives_its_revision_and_is_released(model):
     assert (model.value, held.is_held) == (None, False)
 
 
+@pytest.mark.parametrize("client", [Keys, AsyncKeys])
+def test_a_forgotten_with_is_reported_at_its_line(client):
+    keys = client(URLS)
+    with pytest.warns(RuntimeWarning, match=r"lock\(\) had no effect") as caught:
+        keys.lock("k")
+    assert caught.pop(RuntimeWarning).filename == __file__
+    with pytest.warns(RuntimeWarning, match=r"register\(\) had no effect"):
+        keys.register("k", "v")
+
+
+def test_a_thread_that_waits_for_its_own_lock_is_warned(model, caplog):
+    keys = Keys(URLS)
+    with keys.lock("k"):
+        pass
+    with pytest.raises(LockLost), keys.lock("k"):
+        before = caplog.text
+        model.write(None)  # or the wait would not end
+        with keys.lock("k"):
+            pass
+    assert ("not reentrant" in before, "not reentrant" in caplog.text) == (False, True)
+
+
+async def test_only_the_task_that_holds_a_lock_is_warned(caplog):
+    keys = AsyncKeys(URLS)
+
+    async def is_warned():
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0), keys.lock("k"):
+                pass
+        return "not reentrant" in caplog.text
+
+    async with keys.lock("k", ttl_s=HOUR):
+        assert not await asyncio.create_task(is_warned())
+        assert await is_warned()
+
+
 def test_a_busy_lock_is_left_alone(model):
     model.write(b"theirs")
     with pytest.raises(LockBusy), lock(wait_s=0.01):
