@@ -96,6 +96,8 @@ class BaseKeys:
             return cls.__new__(cls)._set_up(settings.endpoints, access, timeout_s, cluster or "")  # noqa: SLF001
 
     def _set_up(self, urls: Sequence[str], access: Access, timeout_s: float, cluster: str = "") -> Self:
+        if any("/v1/kv/" in f"{url}/" for url in urls):  # a node would take the rest of each path for the key
+            raise ConfigError("an endpoint includes the path /v1/kv; leave it out, as in https://10.0.0.1:9101")
         caller = Caller(type(self)._new_driver(), Endpoints(urls), access, cluster=cluster)  # noqa: SLF001
         self._store = Store(caller, _checked(timeout_s))
         return self

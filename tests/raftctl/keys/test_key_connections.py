@@ -305,6 +305,8 @@ async def test_other_commands_read_the_token_again_after_a_refusal(server, tmp_p
     "options",
     [
         {"endpoints": ""},
+        {"endpoints": "http://localhost/v1/kv"},
+        {"endpoints": "http://localhost/raft/v1/kv/shop/"},
         {"endpoints": "http://me:s3cret@localhost"},
         {"endpoints": "http://node.test", "token": "s3cret"},
         {"token": "s3cret s3cret"},
