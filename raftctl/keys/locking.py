@@ -202,7 +202,7 @@ class KeyLock(Lease):
         holder = holder_in(found.value)
         if holder is None:
             return Holder(
-                f"the key {self.name} exists, but another program wrote it, so it may never expire", is_foreign=True
+                f"the key {self.name} exists, but another program wrote it, perhaps without a ttl", is_foreign=True
             )
         return Holder(f"the lock {self.name} is held by {holder}")
 
