@@ -12,9 +12,8 @@ from typing import Any, Final
 
 from tests.rehearsal.balancer import Balancer
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import NAME
 from tests.rehearsal.manual import block, inline, section
-from tests.rehearsal.names import NamedHost
+from tests.rehearsal.names import NAME, NamedHost
 from tests.rehearsal.programs import require, run
 from tests.rehearsal.services import Service
 from tests.rehearsal.wheels import ROOT

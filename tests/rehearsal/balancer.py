@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
-from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import NAME
 from tests.rehearsal.manual import block
-from tests.rehearsal.names import NamedHost
+from tests.rehearsal.names import NAME, NamedHost, name_and_ipv4
 from tests.rehearsal.programs import require
+from tests.rehearsal.shell import Shell
 
 PAGE: Final = "balancers.md"
 PORT: Final = 9100
@@ -18,9 +18,7 @@ SERVER_TIMEOUT_S: Final = 60
 
 
 class Balancer:
-    """The nodes know the balancer after the next `cluster apply`, which restarts them."""
-
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, operator: Shell, nodes: Iterable[int]) -> None:
         self.host = host = NamedHost("balancer")
         self.url = f"https://{host.address}:{PORT}"
         self.url_for_raftctl = f"https://{host.address}:{RAFTCTL_PORT}"
@@ -32,20 +30,39 @@ class Balancer:
         )
         self.certificate = (folder / "own.crt").read_text()
         (folder / f"{NAME}.pem").write_text(self.certificate + (folder / "own.key").read_text())
-        (folder / "ca.crt").write_text((cluster.operator.home / "certs/ca.crt").read_text())
-        (folder / "haproxy.cfg").write_text(configuration())
-        host.run("systemctl", "start", "haproxy")
+        (folder / "ca.crt").write_text((operator.home / "certs/ca.crt").read_text())
+        self.serve(nodes)
 
-        security = block(PAGE, "HAProxy", "toml", {"orders.example.com": host.address, "10.0.0.9": host.ipv4})
-        for node in cluster.hosts:
-            file = cluster.operator.home / f"{NAME}-{node}/node.toml"
-            settings = file.read_text().replace("[security]\n", f"[security]\n{security}")
-            file.write_text(f"{settings}\n{block(PAGE, 'Forward writes', 'toml')}")
+    def serve(self, nodes: Iterable[int]) -> None:
+        """Send requests to these nodes from now on."""
+        self.host.path("/etc/haproxy/haproxy.cfg").write_text(configuration(nodes))
+        self.host.run("systemctl", "reload-or-restart", "haproxy")
 
 
-def configuration() -> str:
+def admit_balancer(operator: Shell, nodes: Iterable[int]) -> None:
+    """Name the balancer in the settings of new nodes, unless they have inherited a setting."""
+    name, ipv4 = name_and_ipv4("balancer")
+    security = block(PAGE, "HAProxy", "toml", {"orders.example.com": name, "10.0.0.9": ipv4})
+    for node in nodes:
+        file = operator.home / f"{NAME}-{node}/node.toml"
+        settings = file.read_text()
+        missing = "".join(line for line in security.splitlines(keepends=True) if line.split()[0] not in settings)
+        file.write_text(settings.replace("[security]\n", f"[security]\n{missing}"))
+
+
+def forward_writes(operator: Shell, nodes: Iterable[int]) -> None:
+    """Let the nodes forward all writes after the next `cluster apply`. The client for keys asks for that by itself."""
+    for node in nodes:
+        file = operator.home / f"{NAME}-{node}/node.toml"
+        file.write_text(f"{file.read_text()}\n{block(PAGE, 'Forward writes', 'toml')}")
+
+
+def configuration(nodes: Iterable[int]) -> str:
     """Return the manual's configuration, with the second frontend that the manual asks for raftctl."""
     text = block(PAGE, "HAProxy", "haproxy")
     require(f"timeout server {SERVER_TIMEOUT_S // 60}m" in text, f"{PAGE} has another timeout for the servers")
+    servers = re.findall(r"(?m)^ +server .*\n", text)
+    ours = (re.sub(r"(?<=[n.-])1\b", str(node), servers[0]) for node in nodes)
+    text = text.replace("".join(servers), "".join(ours))
     second = text[text.index("frontend ") :].replace(f":{PORT}", f":{RAFTCTL_PORT}").replace("/readyz", "/livez")
     return text + "\n" + re.sub(r"(frontend|backend) \S+", r"\1 raftctl-\1", second)

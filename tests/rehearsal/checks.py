@@ -32,6 +32,10 @@ def clients_got_right_answers(cluster: Cluster) -> list[str]:
     return cluster.problems_of_clients()
 
 
+def depot_has_kept_working(cluster: Cluster) -> list[str]:
+    return cluster.problems_of_depot()
+
+
 def no_service_has_exited(cluster: Cluster) -> list[str]:
     before, cluster.services = cluster.services, cluster.read_services()
     problems = {node: service.problem(before.get(node)) for node, service in cluster.services.items()}
@@ -43,6 +47,7 @@ CHECKS: Final = (
     digests_are_equal,
     doctor_finds_no_problem,
     # These come last, so that they also notice harm that the other checks did.
+    depot_has_kept_working,
     clients_got_right_answers,
     no_service_has_exited,
 )

@@ -7,6 +7,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Final
@@ -67,6 +68,23 @@ class Clients:
                 if writes or not only_writers:
                     held.enter_context(turn)
             yield
+
+    @contextmanager
+    def overwriting(self) -> Iterator[None]:
+        """Also overwrite some large values all the time, so that the log grows quickly, but the data does not."""
+        store, is_over = self._connect(), threading.Event()
+
+        def overwrite() -> None:
+            while not is_over.wait(THINK_TIME_S):
+                self._write(store, {f"{PREFIX}large-{number}": random.randbytes(LARGE_BYTES) for number in range(9)})
+
+        with ThreadPoolExecutor() as thread:
+            writer = thread.submit(overwrite)
+            try:
+                yield
+            finally:
+                is_over.set()
+            writer.result()
 
     def judge_node(self, address: str) -> list[str]:
         """Read all data of a node, and return what is wrong with it."""

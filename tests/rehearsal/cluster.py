@@ -10,8 +10,10 @@ from typing import Any
 
 import httpx
 
+from tests.rehearsal.balancer import Balancer
 from tests.rehearsal.clients import Clients
 from tests.rehearsal.deployment import accept_host_key
+from tests.rehearsal.depot import Depot
 from tests.rehearsal.hosts import Host
 from tests.rehearsal.names import NamedHost
 from tests.rehearsal.programs import Failure, require, wait_until
@@ -33,16 +35,27 @@ class Cluster:
         self._new_ids = itertools.count(max(hosts) + 1)
         self._addresses = [host.address for host in hosts.values()]
         self.clients = Clients(self.store)
+        self.depot: Depot | None = None
+        """The application behind the balancer, once the clients have started. etcd has none."""
+        self._writes_judged = 0
 
     def store(self) -> Store:
         """Return a new connection of an application."""
         return Store(self.connect(), self._addresses)
 
     def start_clients(self) -> None:
+        self.balancer = Balancer(self.operator, self.hosts)
+        self.depot = Depot(self.operator, self.balancer, self.store().items)
+        self.depot.start()
         self.clients.start()
 
     def problems_of_clients(self) -> list[str]:
         return self.clients.problems
+
+    def problems_of_depot(self) -> list[str]:
+        times_s = self.clients.write_times_s[self._writes_judged :]
+        self._writes_judged += len(times_s)
+        return self.depot.problems(max(times_s, default=0.0)) if self.depot else []
 
     def findings(self) -> list[Any]:
         return self.operator.data("raftctl doctor")["findings"]
@@ -53,7 +66,7 @@ class Cluster:
     def expect_restart(self, *nodes: int) -> None:
         """Announce that the present event starts the services of these nodes anew."""
         for node in nodes:
-            del self.services[node]
+            self.services.pop(node, None)
 
     def new_host(self) -> tuple[int, NamedHost]:
         """Boot an empty machine, and return it with the id that its node will get."""

@@ -9,15 +9,16 @@ from pathlib import Path
 from typing import Final
 
 from tests.acceptance.pages import calm
+from tests.rehearsal.balancer import admit_balancer
 from tests.rehearsal.hosts import Host
-from tests.rehearsal.names import with_names
+from tests.rehearsal.names import NAME, with_names
 from tests.rehearsal.shell import Shell
 from tests.rehearsal.wheels import RELEASED_WHEELS, ROOT, WHEELS
 from tests.samples import commands
 
-NAME: Final = "orders-prod"
 APPLY: Final = "raftctl cluster apply --yes"
 CREATE_TOKEN: Final = "raftctl token create write shop"
+CREATE_DEPOT_TOKEN: Final = "raftctl token create write {} --prefix depot/"
 SHORT_PATH: Final = "Defaults secure_path=/sbin:/bin:/usr/sbin:/usr/bin\n"
 """As in the RHEL family, sudo does not search /usr/local/bin."""
 BY_HAND: Final = """
@@ -96,3 +97,5 @@ def _prepare(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> None:
         host.path("/etc/sudoers.d/path").write_text(SHORT_PATH)
         if is_calm:
             calm(operator.home / f"{NAME}-{node}/node.toml")
+    admit_balancer(operator, hosts)
+    operator.type_in_linux(CREATE_DEPOT_TOKEN.format("depot"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from tests.rehearsal.deployment import NAME
+from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require
 from tests.samples import commands, sections
 

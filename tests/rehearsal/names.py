@@ -1,7 +1,7 @@
 """The hosts' names, each with an IPv4 and an IPv6 address, their two name servers, and faults of both.
 
 All of this exists only in the sandbox. The rehearsal's own clients find the hosts in an /etc/hosts of the sandbox, with
-IPv4 alone. So the faults reach only the nodes and the operator, and a pause of writes is always the cluster's.
+IPv4 alone. So the faults reach only the hosts, and a pause of these clients' writes is always the cluster's.
 """
 
 from __future__ import annotations
@@ -16,9 +16,11 @@ from tests.rehearsal.hosts import VOLUME_SIZE, Host
 from tests.rehearsal.programs import require, run
 from tests.rehearsal.sandbox import HOSTS
 
+NAME: Final = "orders-prod"
+"""The name of the cluster."""
 DOMAIN: Final = "rehearsal.test"
 NAME_SERVERS: Final = ("10.0.0.253", "10.0.0.252")
-_NUMBERS: Final = {"desk": 100, "balancer": 101, "app1": 102, "app2": 103} | {
+_NUMBERS: Final = {"desk": 100, "balancer": 101, "app1": 102, "app2": 103, "depot": 104} | {
     f"n{number}": number for number in range(1, 50)
 }
 _RESOLV_CONF: Final = "".join(f"nameserver {address}\n" for address in NAME_SERVERS)
@@ -54,6 +56,11 @@ def serve_names() -> None:
     run("mount", "--bind", HOSTS / "names", "/etc/hosts")
 
 
+def name_and_ipv4(host: str) -> tuple[str, str]:
+    """Return how a host is reached, even before it has booted."""
+    return f"{host}.{DOMAIN}", _addresses(_NUMBERS[host])[0]
+
+
 def with_names(line: str) -> str:
     """Return a command of the manual with the hosts' names in place of their addresses."""
     return re.sub(r"10\.0\.0\.(\d+)", rf"n\1.{DOMAIN}", line)
@@ -73,7 +80,17 @@ def dropped_ipv6() -> AbstractContextManager[None]:
 
 def dropped_requests_to_nodes(host: Host) -> AbstractContextManager[None]:
     """Drop what a host sends to the nodes' management ports."""
-    return _dropping("bridge", "forward", f'iifname "{host.name}" tcp dport 9101', "a node directly")
+    return _dropping("bridge", "forward", _requests_to_nodes(host), "a node directly")
+
+
+def keep_from_nodes(host: Host) -> None:
+    """Drop those requests for good, whether the host tries any or not."""
+    chain = f"chain firewall {{ type filter hook forward priority 0; {_requests_to_nodes(host)} drop; }}"
+    run("nft", f"table bridge {host.name} {{ {chain}; }}")
+
+
+def _requests_to_nodes(host: Host) -> str:
+    return f'iifname "{host.name}" tcp dport 9101'
 
 
 @contextmanager

@@ -11,6 +11,9 @@ two operators, a wrong setting, a version that does not start, a killed rollback
 The cluster loses its majority early, so nearly all of that happens on a recovered cluster. The clients
 rest until the survivor is back, and during a restore.
 
+Two more hosts have HAProxy and the application of depot.py, which stops only for the events in `LOSE_QUORUM`. In the events
+rejoin-healthy and backup, the clients write so much that the nodes take snapshots.
+
 A second cluster begins on the last release, and is upgraded and downgraded. A third one is set up by
 hand, and adopted. A fourth serves an application's watches, expiring keys and locks, also through
 HAProxy. A fifth has small disks, which an application fills. A sixth grows to five voters, and is recovered from two.
@@ -18,7 +21,8 @@ The last is Debian's etcd service, which is rebuilt, restarted and restored
 under the same clients and a watcher, and again with each other layout of its unit.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its
-retries. It marks a pause beyond `PAUSES_MAX_S`, which fails the event only with `--timed`.
+retries. It marks a pause beyond `PAUSES_MAX_S`, which fails the event only with `--timed`. The column "depot" has that
+application's longest write, and the number of its locks and registrations that had a break.
 `build/rehearsal/` keeps the commands, their output and the
 journals. To add an event, write a function in `tests/rehearsal/events/` and list it in `EVENTS`.
 
@@ -26,6 +30,8 @@ Each command and each hint is typed once, and must exit as documented. After eac
 
 - No acknowledged write is missing. No client got a stale value, or an error that it may not retry,
   such as a refusal of its token.
+- The depot's counters have their acknowledged values, and its copies equal the store. Its locks and registrations had no
+  break, unless the outage behind the balancer may have been longer than half their ttl.
 - According to systemd, no service has exited or restarted, unless the event asked for that.
 - The digests of all nodes are equal, and `doctor` finds no problem.
 """
@@ -36,6 +42,7 @@ from __future__ import annotations
 
 import shutil
 import time
+from contextlib import nullcontext
 from typing import Final
 
 from tests.rehearsal.checks import problems_of
@@ -43,7 +50,7 @@ from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.deployment import deploy
 from tests.rehearsal.etcd.cluster import EtcdCluster
 from tests.rehearsal.etcd.deployment import deploy_etcd
-from tests.rehearsal.events import ETCD_EVENTS, EVENTS, OWN_CLUSTERS, PAUSES_MAX_S, full_store
+from tests.rehearsal.events import ETCD_EVENTS, EVENTS, LOSE_QUORUM, OWN_CLUSTERS, PAUSES_MAX_S, full_store
 from tests.rehearsal.hosts import VOLUME_SIZE, Host, create_network
 from tests.rehearsal.names import NamedHost, serve_names
 from tests.rehearsal.programs import Failure, require
@@ -51,7 +58,7 @@ from tests.rehearsal.shell import Shell
 from tests.rehearsal.wheels import ROOT
 
 LOGS: Final = ROOT / "build/rehearsal"
-ROW: Final = "{:<18}{:>8}{:>8}{:>15}{:>7}  {}"
+ROW: Final = "{:<18}{:>8}{:>8}{:>15}{:>17}{:>7}  {}"
 
 
 def rehearse(events: list[str], *, megabytes: int, is_calm: bool, is_timed: bool) -> None:
@@ -70,6 +77,7 @@ def rehearse(events: list[str], *, megabytes: int, is_calm: bool, is_timed: bool
     operator = Shell(NamedHost("desk"), logs / "operator.log")
     volume_size = full_store.volume_size(megabytes) if events[0] == "full-store" else VOLUME_SIZE
     hosts = {node: NamedHost(f"n{node}", volume_size) for node in (1, 2, 3)}
+    cluster = None
     try:
         print(f"Deploying {kind.unit} with {'long' if is_calm else 'default'} election timeouts.")
         print(f"The deployment took {form(operator, hosts, is_calm=is_calm):.0f} s.")
@@ -78,11 +86,13 @@ def rehearse(events: list[str], *, megabytes: int, is_calm: bool, is_timed: bool
         clients = cluster.clients
         clients.fill(megabytes)
         cluster.start_clients()
-        print("\n" + ROW.format("event", "time", "writes", "longest pause", "terms", "result"))
+        print("\n" + ROW.format("event", "time", "writes", "longest pause", "depot", "terms", "result"))
         for name in events:
             _run_event(cluster, name, is_timed=is_timed)
         print(f"\nPassed, with {len(clients.write_times_s):,} writes and {sum(clients.reads):,} reads by the clients.")
     finally:
+        if cluster and cluster.depot:
+            (logs / "depot.log").write_text(cluster.depot.journal(), "utf-8")
         for host in filter(Host.is_on, hosts.values()):
             (logs / f"{host.name}.log").write_text(host.journal(), "utf-8")
 
@@ -94,7 +104,8 @@ def _run_event(cluster: Cluster, name: str, *, is_timed: bool) -> None:
     problems, result, terms = [], "", ""
     try:
         first_id, (first_term, _) = cluster.cluster_id(), cluster.leadership()
-        result = EVENTS[name](cluster)
+        with cluster.depot.stopped() if name in LOSE_QUORUM else nullcontext():
+            result = EVENTS[name](cluster)
         clients.wait_for_progress()
         terms = f"+{cluster.leadership()[0] - first_term}" if cluster.cluster_id() == first_id else "new"
     except Failure as failure:
@@ -108,5 +119,6 @@ def _run_event(cluster: Cluster, name: str, *, is_timed: bool) -> None:
         result += f"; {too_long}"
         if is_timed:
             problems.append(too_long)
-    print(ROW.format(name, f"{took_s:.1f} s", len(times_s), pause, terms, "FAILED" if problems else result))
+    depot = cluster.depot.summary if cluster.depot else ""
+    print(ROW.format(name, f"{took_s:.1f} s", len(times_s), pause, depot, terms, "FAILED" if problems else result))
     require(not problems, "\n- ".join([f"the event {name} failed:", *map(str.strip, problems)]))

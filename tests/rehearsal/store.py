@@ -67,6 +67,10 @@ class Store:
                 return
             query["after"] = page["next"].decode()
 
+    def items(self, prefix: str) -> list[Any]:
+        """Return the first page of the keys with a prefix."""
+        return retry(lambda: self._request(self.addresses[0], "GET", "", {200}, params={"prefix": prefix})).json()["items"]
+
     def _request(self, address: str, method: str, path: str, expected: set[int], **options: Any) -> httpx.Response:
         url = f"https://{address}:9101/v1/kv{path}"
         try:

@@ -11,8 +11,10 @@ import pytest
 from tests.rehearsal import checks
 from tests.rehearsal.applications import holders_in_turn, replayed
 from tests.rehearsal.clients import Clients
+from tests.rehearsal.depot_records import Records, broken_leases, judge_breaks
 from tests.rehearsal.etcd.store import encoded
 from tests.rehearsal.etcd.watcher import Watcher
+from tests.rehearsal.events.triggers import repeat_until_snapshots
 from tests.rehearsal.ledger import Ledger
 from tests.rehearsal.programs import Failure
 from tests.rehearsal.services import Service
@@ -165,3 +167,49 @@ def test_holders_of_a_lock_may_follow_each_other_but_not_overlap():
 def test_a_replayed_copy_has_the_latest_values_and_no_deleted_key():
     changes = [("put", "a", "1"), ("put", "b", "1"), ("delete", "a", None), ("put", "b", "2")]
     assert replayed({"op": op, "key": key, "value": value} for op, key, value in changes) == {"b": "2"}
+
+
+def wrote(*numbers):
+    return [{"wrote": number, "took_s": 0.1} for number in numbers]
+
+
+def copied(counter, *counted):
+    return {"copy": {"a/counter": str(counter)}, "counted": counted}
+
+
+@pytest.mark.parametrize(
+    ("printed", "stored", "problems"),
+    [
+        ([*wrote(1, 2), copied(2, 1, 2)], {"b/counter": "7"}, []),
+        ([*wrote(1, 2), copied(1), copied(2, 2)], {}, []),
+        ([*wrote(1, 2, 3), copied(2, 1, 2)], {}, ["3 was acknowledged, but the counter is 2"]),
+        ([*wrote(1, 2, 2), copied(2, 1, 2)], {}, ["the writer went from 2 to 2"]),
+        ([*wrote(1, 2), copied(2, 2)], {}, ["the watcher went from 0 to 2"]),
+        ([*wrote(1, 2), copied(1, 1), copied(2, 1, 2)], {}, ["the watcher went from 1 to 1"]),
+        ([*wrote(1, 2), copied(2), copied(1), copied(2, 2)], {}, ["the copy went back from 2 to 1"]),
+        (
+            [*wrote(1, 2), copied(2, 1, 2)],
+            {"a/1": "1"},
+            ["the copy is {'a/counter': '2'}, but the store has {'a/counter': '2', 'a/1': '1'}"],
+        ),
+    ],
+)
+def test_the_depots_writer_and_watcher_must_agree_with_the_store(printed, stored, problems):
+    records = Records("a/")
+    records.add(printed)
+    assert records.judge({"a/counter": "2"} | stored) == problems
+
+
+def test_only_a_long_outage_excuses_a_break_of_a_lock():
+    broken = broken_leases({"kept": 1, "taken again": 2, "gone": 3}, {"kept": 1, "taken again": 9})
+    assert broken == ["taken again", "gone"]
+    assert judge_breaks(broken, 5.2) == [f"{key} was lost, although writes paused for only 5.2 s" for key in broken]
+    assert judge_breaks(broken, 7.6) == []
+
+
+def test_a_step_is_repeated_until_every_node_has_taken_a_snapshot():
+    snapshots = [{1: 5, 2: 5}, {1: 8, 2: 5}, {1: 9, 2: 9}]
+    cluster = SimpleNamespace(hosts=[1, 2], status=lambda node: {"snapshot": {"index": snapshots[0][node]}})
+    assert repeat_until_snapshots(cluster, lambda: snapshots.pop(0)) == "snapshots by run 2"
+    with pytest.raises(Failure, match="not every node"):
+        repeat_until_snapshots(cluster, lambda: None)

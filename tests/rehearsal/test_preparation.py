@@ -7,7 +7,7 @@ import pytest
 from tests.rehearsal import balancer, deployment, manual, sandbox
 from tests.rehearsal.__main__ import by_cluster, parse
 from tests.rehearsal.etcd.deployment import documented
-from tests.rehearsal.names import DOMAIN
+from tests.rehearsal.names import DOMAIN, NAME
 from tests.rehearsal.programs import Failure
 
 
@@ -50,15 +50,21 @@ def test_the_manual_has_the_commands_of_the_events(page, heading, count):
 
 
 def test_the_balancer_has_a_second_frontend_for_raftctl():
-    _, for_applications, for_raftctl = balancer.configuration().split("\nfrontend ")
+    _, for_applications, for_raftctl = balancer.configuration([1, 2, 3]).split("\nfrontend ")
     assert "GET /readyz" in for_applications
     assert "GET /livez" in for_raftctl
     assert f"bind :{balancer.RAFTCTL_PORT} " in for_raftctl
 
 
+def test_the_balancer_follows_a_replaced_node():
+    servers = [line.strip() for line in balancer.configuration([1, 5]).splitlines() if line.startswith("    server ")]
+    expected = [f"server n{n} 10.0.0.{n}:9101 sni str(node-{n}.{NAME}) verifyhost node-{n}.{NAME}" for n in (1, 5)]
+    assert servers == 2 * expected
+
+
 def test_the_readme_deploys_the_rehearsals_wheels_to_its_hosts():
     create, apply = deployment.documented()
-    assert create.split()[3:] == [deployment.NAME, *(f"n{node}.{DOMAIN}" for node in (1, 2, 3))]
+    assert create.split()[3:] == [NAME, *(f"n{node}.{DOMAIN}" for node in (1, 2, 3))]
     assert "--package wheels" in apply
 
 

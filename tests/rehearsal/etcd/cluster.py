@@ -37,7 +37,7 @@ class EtcdCluster(Cluster):
     def start_clients(self) -> None:
         self.watcher = Watcher(self.store())
         threading.Thread(target=self.watcher.run, daemon=True).start()
-        super().start_clients()
+        self.clients.start()
 
     def problems_of_clients(self) -> list[str]:
         watcher = self.watcher

@@ -43,6 +43,8 @@ OWN_CLUSTERS: Final = {
 }
 """Each of these events begins a cluster of its own. Events that are named after it use that cluster."""
 NEED_LAST_RELEASE: Final = {"upgrade", "way-back", "adopt"}
+LOSE_QUORUM: Final = {"lose-majority", "restore", "restore-copy", "two-survivors"}
+"""These events end with a new cluster, in which no lock of the old one counts."""
 PAUSES_MAX_S: Final = dict.fromkeys(("two-operators", "wrong-setting", "broken-version", "remove"), 1.0)
 """For how long an event may pause writes on a quiet machine."""
 ETCD_EVENTS: Final = {
@@ -63,7 +65,7 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "snapshot": triggers.snapshot,
     "purge-log": triggers.purge_log,
     "allow-next-revert": triggers.allow_next_revert,
-    "rejoin-healthy": rejoins.healthy_node,
+    "rejoin-healthy": rejoins.busy_node,
     "rejoin-lost-disk": rejoins.lost_disk,
     "rejoin-damaged": rejoins.damaged_log,
     "digest": copies.digest,

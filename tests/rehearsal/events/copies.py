@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.rehearsal.checks import digests_are_equal
 from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.events.triggers import repeat_until_snapshots
 from tests.rehearsal.hosts import Host
 from tests.rehearsal.programs import require
 
@@ -17,12 +18,14 @@ def digest(cluster: Cluster) -> str:
 def backup(cluster: Cluster) -> str:
     acknowledged = set(cluster.clients.ledger.keys)
     directory = cluster.operator.type("mktemp --directory").strip()
-    cluster.operator.type(f"raftctl backup save {directory}/ --keep 7 --keep-within 14d")
+    save = f"rm -f {directory}/*.raftbackup && raftctl backup save {directory}/ --keep 7 --keep-within 14d"
+    with cluster.clients.overwriting():
+        snapshots = repeat_until_snapshots(cluster, lambda: cluster.operator.type(save))
     cluster.operator.type(f"raftctl backup verify {directory}/*.raftbackup")
     cluster.operator.type(f"raftctl backup list {directory}/*.raftbackup -o name >backup-keys")
     saved = set((cluster.operator.home / "backup-keys").read_text().splitlines())
     require(acknowledged <= saved, f"the backup lacks {len(acknowledged - saved):,} acknowledged keys")
-    return f"{len(saved):,} keys, verified"
+    return f"{len(saved):,} keys, verified; {snapshots}"
 
 
 def restore(cluster: Cluster) -> str:

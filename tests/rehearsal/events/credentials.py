@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY
+from tests.rehearsal.deployment import APPLY, CREATE_DEPOT_TOKEN
 from tests.rehearsal.programs import require
 
 
 def revoke(cluster: Cluster) -> str:
+    """A viewer loses its token, and the depot gets a new one while it runs."""
+    cluster.operator.type(CREATE_DEPOT_TOKEN.format("new-depot"))
     cluster.operator.type("raftctl token create read viewer")
     token = (cluster.operator.home / "viewer.token").read_text().strip()
     _apply_and_expect(cluster, token, 200)
+    cluster.depot.use_token(cluster.operator.home / "new-depot.token")
+    cluster.operator.type("raftctl token revoke depot --yes")
     cluster.operator.type("raftctl token revoke viewer --yes")
     _apply_and_expect(cluster, token, 401)
     return "refused by every node"

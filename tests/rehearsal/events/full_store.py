@@ -13,9 +13,8 @@ import httpx
 
 from tests.rehearsal.applications import CONFIGURATION, Machine, replayed
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import NAME
 from tests.rehearsal.events import coordination
-from tests.rehearsal.names import dropped_requests_to_nodes
+from tests.rehearsal.names import NAME, dropped_requests_to_nodes
 from tests.rehearsal.programs import require, wait_until
 from tests.rehearsal.store import PREFIX as CLIENTS_PREFIX
 from tests.rehearsal.store import RETRY_STATUSES
@@ -59,7 +58,7 @@ def one_application_fills_it(cluster: Cluster) -> str:
         coordination.start_services(direct, balanced)
         starts = _engine_starts(cluster)
         billing = Billing(http, cluster.hosts[max(cluster.hosts)].address)
-        with cluster.clients.resting(only_writers=True):
+        with cluster.clients.resting(only_writers=True), cluster.depot.resting():
             _fill_until_warned(cluster, billing)
             wait_until(lambda: not billing.write() and billing.refusals_in_a_row >= REFUSALS, "the store is full", 0.2)
             _work_on_full_store(cluster, direct, balanced)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from tests.rehearsal.balancer import admit_balancer
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY, NAME, documented
+from tests.rehearsal.deployment import APPLY, documented
 from tests.rehearsal.hosts import DATA
 from tests.rehearsal.manual import shown
+from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require
 
 
@@ -23,9 +25,11 @@ def replace(cluster: Cluster) -> str:
     node, new = cluster.new_host()
     cluster.hosts[old].power_off()
     cluster.operator.type(f"raftctl cluster new {NAME} {new.address}")
+    admit_balancer(cluster.operator, [node])
     cluster.operator.type(documented()[1], code=10)  # it names the machine that is off
     cluster.replace_host(old, node, new)
     cluster.operator.type(f"raftctl replace-node {old} --with {new.address} --yes --confirm {NAME}")
+    cluster.balancer.serve(cluster.hosts)
     voters = cluster.status(node)["membership"]["configs"]
     require(voters == [sorted(cluster.hosts)], f"the voters are {voters}")
     return f"node {node} replaced node {old}"
@@ -36,7 +40,9 @@ def remove(cluster: Cluster) -> str:
     operator = cluster.operator
     node, host = cluster.new_host()
     create, apply, add = shown("maintenance.md", "Add nodes", {"10.0.0.4 10.0.0.5": host.address})
-    for line in (create, f"{apply} --yes", add):
+    operator.type(create)
+    admit_balancer(operator, [node])
+    for line in (f"{apply} --yes", add):
         operator.type(line)
     plan = operator.type(f"{APPLY} --backups-on {node} --repairs-on {node} 2>&1")
     require(("backups-copied" in plan) == (cluster.vault is not None), f"the plan is wrong about the copies:\n{plan}")

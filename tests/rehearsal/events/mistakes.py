@@ -8,8 +8,9 @@ from contextlib import contextmanager
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY, NAME
+from tests.rehearsal.deployment import APPLY
 from tests.rehearsal.events.versions import upgrade_command
+from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require
 from tests.rehearsal.wheels import MISSING_MODULE, write_broken_wheels
 

@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY, NAME
+from tests.rehearsal.deployment import APPLY
 from tests.rehearsal.events import rejoins
-from tests.rehearsal.names import dropped_ipv6, silent_first_name_server
+from tests.rehearsal.names import NAME, dropped_ipv6, silent_first_name_server
 from tests.rehearsal.programs import attempt, require
 
 RAFT_PORT: Final = 7101

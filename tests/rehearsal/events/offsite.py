@@ -8,10 +8,11 @@ from pathlib import PurePath
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY, NAME, accept_host_key
+from tests.rehearsal.deployment import APPLY, accept_host_key
 from tests.rehearsal.events.copies import lose_all_volumes
 from tests.rehearsal.hosts import Host
 from tests.rehearsal.manual import inline, section, shown
+from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require
 
 PAGE: Final = "backup-copies.md"

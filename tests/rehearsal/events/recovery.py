@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from tests.rehearsal.balancer import admit_balancer
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.events.rejoins import remove_retired_data
 from tests.rehearsal.manual import inline, shown
@@ -23,9 +24,12 @@ def two_survivors(cluster: Cluster) -> str:
     added = dict(cluster.new_host() for _ in range(2))
     addresses = " ".join(host.address for host in added.values())
     create, apply, add = shown("maintenance.md", "Add nodes", {"10.0.0.4 10.0.0.5": addresses})
-    for line in (create, f"{apply} --yes", add):
+    cluster.operator.type(create)
+    admit_balancer(cluster.operator, added)
+    for line in (f"{apply} --yes", add):
         cluster.operator.type(line)
     cluster.hosts.update(added)
+    cluster.balancer.serve(cluster.hosts)
     cluster.services = cluster.read_services()
     _recover(cluster, survivors=[1, 2])
     return "five voters recovered from nodes 1 and 2"

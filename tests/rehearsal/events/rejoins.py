@@ -3,26 +3,34 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import nullcontext
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import NAME
+from tests.rehearsal.events.triggers import repeat_until_snapshots
 from tests.rehearsal.hosts import DATA
+from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require
 from tests.rehearsal.store import PREFIX
 
 NODE: Final = 3
 
 
-def healthy_node(cluster: Cluster, node: int | None = None) -> str:
+def healthy_node(cluster: Cluster, node: int | None = None, *, is_busy: bool = False) -> str:
     """Rebuild a node that has no fault, by default the last one."""
     node = node or max(cluster.hosts)
     before = cluster.status(node)
     cluster.expect_restart(node)  # by the driver ssh
-    _rejoin(cluster, node)
+    with cluster.clients.overwriting() if is_busy else nullcontext():
+        _rejoin(cluster, node)
     require(cluster.status(node)["incarnation"] == before["incarnation"], f"node {node} did not keep its incarnation")
     remove_retired_data(cluster, node)
     return f"rebuilt a {before['state']}"
+
+
+def busy_node(cluster: Cluster) -> str:
+    """Rebuild a healthy node under writes that make the others take snapshots and purge their logs."""
+    return f"rebuilt; {repeat_until_snapshots(cluster, lambda: healthy_node(cluster, is_busy=True))}"
 
 
 def lost_disk(cluster: Cluster) -> str:

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import NAME
+from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require, wait_until
 
 SYNC_MS: Final = 300

@@ -6,9 +6,10 @@ from functools import partial
 from typing import NamedTuple
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY, NAME
+from tests.rehearsal.deployment import APPLY
 from tests.rehearsal.events import offsite
 from tests.rehearsal.manual import inline
+from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require
 from tests.rehearsal.shell import Shell
 

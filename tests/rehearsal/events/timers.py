@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY, NAME
+from tests.rehearsal.deployment import APPLY
 from tests.rehearsal.events.rejoins import damage_log, remove_retired_data
 from tests.rehearsal.hosts import Host
+from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require
 
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Callable
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import NAME
 from tests.rehearsal.hosts import DATA
-from tests.rehearsal.programs import require
+from tests.rehearsal.names import NAME
+from tests.rehearsal.programs import Failure, require
 
 ELECTIONS: Final = 20
+REPETITIONS_MAX: Final = 60
 
 
 def heartbeat(cluster: Cluster) -> str:
@@ -45,6 +47,16 @@ def snapshot(cluster: Cluster) -> str:
     ends = _indexes(cluster, "snapshot")
     require(min(ends) >= applied, f"the snapshots end at {ends}, before entry {applied}")
     return f"up to entry {min(ends):,}"
+
+
+def repeat_until_snapshots(cluster: Cluster, step: Callable[[], object]) -> str:
+    """Repeat a step until every node has a new snapshot. The writes that cause one may be twice as large as the data."""
+    before = _indexes(cluster, "snapshot")
+    for number in range(1, REPETITIONS_MAX + 1):
+        step()
+        if all(new > old for old, new in zip(before, _indexes(cluster, "snapshot"), strict=True)):
+            return f"snapshots by run {number}"
+    raise Failure(f"not every node has taken a snapshot in {REPETITIONS_MAX} runs")
 
 
 def purge_log(cluster: Cluster) -> str:
