@@ -21,7 +21,7 @@ from raft_engine.service.handle import ServiceRaft
 from raft_engine.sync import SyncRaft
 from raft_engine.testing.replicated import check_upgrade
 from classes_1 import Stock as Stock
-from classes_4 import SitedStock as SitedStock
+from deploys_1 import SitedStock as SitedStock
 from embedding_1 import Counter as Counter
 
 class NewStock(Stock): ...
