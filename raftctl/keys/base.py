@@ -25,6 +25,7 @@ from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.errors import public_errors
 from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
+from raftctl.keys.values import check_seconds
 
 
 class BaseKeys:
@@ -110,6 +111,7 @@ class BaseKeys:
 
 
 def _checked(timeout_s: float) -> float:
+    check_seconds("timeout_s", timeout_s)
     if not timeout_s > 0:
         raise ConfigError(f"timeout_s is {timeout_s:g}; it must be above 0")
     return timeout_s

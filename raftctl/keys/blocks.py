@@ -19,6 +19,7 @@ from raftctl.keys.locking import LOCK_TTL_MIN_S, LOST_AT, KeyLock, check_lock_ke
 from raftctl.keys.registration import Registration, logger
 from raftctl.keys.store import Store
 from raftctl.keys.threads import run
+from raftctl.keys.values import check_seconds
 
 T = TypeVar("T")
 
@@ -81,6 +82,7 @@ class Lock(BaseLock):
 @asynccontextmanager
 async def registered(store: Store, key: bytes, value: bytes, ttl_s: float) -> AsyncIterator[None]:
     """Keep a key registered inside the block."""
+    check_seconds("ttl_s", ttl_s)
     registration = Registration(store, key, value, ttl_s)
     try:
         with public_errors():
@@ -131,6 +133,8 @@ async def locked(
 
 def _check_lock(key: bytes, ttl_s: float, wait_s: float | None) -> None:
     check_lock_key(key)
+    check_seconds("ttl_s", ttl_s)
+    check_seconds("wait_s", 0 if wait_s is None else wait_s)
     if not LOCK_TTL_MIN_S <= ttl_s <= TTL_MAX_S:
         raise usage(f"ttl_s is {ttl_s:g}, but a lock needs from {LOCK_TTL_MIN_S:g} to {TTL_MAX_S:g}")
     if wait_s is not None and not wait_s >= 0:

@@ -21,7 +21,7 @@ from raftctl.cluster.models import ChangeList, KeyPage, Value, WriteReply
 from raftctl.errors import CtlError, usage
 from raftctl.keys.calls import Caller, Request
 from raftctl.keys.retries import Call
-from raftctl.keys.values import Check, Delete, Put, as_bytes
+from raftctl.keys.values import Check, Delete, Put, as_bytes, check_seconds
 
 PAGE_KEYS = 5000
 """Few enough that decoding a page does not hold up an event loop."""
@@ -162,6 +162,7 @@ def _path(key: bytes) -> str:
 def _write_path(key: bytes, ttl_s: float | None = None) -> str:
     if ttl_s is None:
         return f"{_path(key)}?forward=proxy"
+    check_seconds("ttl_s", ttl_s)
     if not TTL_MIN_S <= ttl_s <= TTL_MAX_S:
         raise usage(f"ttl_s is {ttl_s:g}, but it must be from {TTL_MIN_S:g} to {TTL_MAX_S:g}")
     return f"{_path(key)}?ttl={duration(ttl_s)}&forward=proxy"

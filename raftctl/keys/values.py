@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from numbers import Number
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +65,12 @@ def as_bytes(given: str | bytes) -> bytes:
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
     raise TypeError(f"keys and values must be str or bytes, not {type(given).__name__}")
+
+
+def check_seconds(name: str, given: object) -> None:
+    """Refuse a time that is no number, such as the "10s" that the command line takes."""
+    if not isinstance(given, Number):
+        raise TypeError(f"{name} must be a number of seconds, not {type(given).__name__}")
 
 
 def as_text(key: bytes) -> str:

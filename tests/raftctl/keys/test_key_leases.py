@@ -161,6 +161,23 @@ def test_a_wrong_time_sends_nothing(model, options):
     assert model.sent == []
 
 
+@pytest.mark.parametrize(
+    ("call", "arguments", "name"),
+    [
+        ("lock", ["k"], "ttl_s"),
+        ("lock", ["k"], "wait_s"),
+        ("register", ["k", "v"], "ttl_s"),
+        ("put", ["k", "v"], "ttl_s"),
+        ("get", ["k"], "timeout_s"),
+    ],
+)
+def test_a_time_with_a_unit_is_refused_by_name(model, call, arguments, name):
+    refused = pytest.raises(TypeError, match=f"{name} must be a number of seconds, not str")
+    with refused, getattr(Keys(URLS), call)(*arguments, **{name: "10s"}):
+        pass
+    assert model.sent == []
+
+
 def test_a_holder_follows_its_key(model):
     with pytest.raises(LockLost, match="changed"), lock() as held:
         model.write(b"theirs")
