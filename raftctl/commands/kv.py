@@ -28,7 +28,7 @@ from raftctl.commands.options import ConsistencyOption, KeyArgument, argument, o
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_bytes
-from raftctl.config.settings import OutputFormat
+from raftctl.config.settings import Engine, OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.render import Page
@@ -140,7 +140,10 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
             error.add_hint("to read a value that may be outdated", Command("kv get", key, consistency="stale"))
         if error.code != "key_not_found":
             raise
-        raise CtlError(error.code, f"there is no key {key}", status=error.status) from error
+        missing = CtlError(error.code, f"there is no key {key}", status=error.status)
+        if key.endswith(("/", "*")) and session.settings.engine is not Engine.ETCD:
+            missing.add_hint("to list the keys with this prefix", Command("kv list", key.rstrip("*")))
+        raise missing from error
     if session.output.for_people:
         session.output.raw(found.value)
         return
@@ -209,6 +212,8 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
                 yield _table_page(page, shows_ttls=shows_ttls, shows_values=shows_values)
             else:
                 yield _json_page(page, shows_ttls=shows_ttls)
+        if not key_count and prefix.endswith("*"):
+            session.output.note("the prefix includes the *, because a prefix has no wildcards")
 
     def fields_after_last_page() -> dict[str, object]:
         return {"complete": is_complete}

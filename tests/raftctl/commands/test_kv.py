@@ -42,6 +42,17 @@ def test_a_list_has_the_keys_that_begin_so(cluster, raftctl):
     assert [item["key"] for item in raftctl("kv list a/ -o json").data["items"]] == ["a/1", "a/2"]
 
 
+@pytest.mark.parametrize(("key", "has_hint"), [("shop/", True), ("shop/*", True), ("shop/1", False)])
+def test_a_missing_key_that_looks_like_a_prefix_points_to_the_list(cluster, raftctl, key, has_hint):
+    assert ("kv list shop/" in raftctl(f"kv get {key}", code=13).err) == has_hint
+
+
+def test_an_empty_list_explains_that_a_star_is_no_wildcard(cluster, raftctl):
+    assert "no wildcards" in raftctl("kv list shop/*").err
+    raftctl("kv put shop/* v")
+    assert raftctl("kv list shop/*").err == ""
+
+
 def test_deleting_what_is_not_there_says_so_and_writes_nothing(cluster, raftctl):
     assert "there is no key colour" in raftctl("kv delete colour").out
     assert raftctl("kv delete colour -o json").data["changed"] is False
