@@ -111,6 +111,7 @@ def test_run_that_is_refused_after_a_transfer_does_not_exit_with_5(cluster, raft
 def test_transfer_is_repeated_after_a_change_of_the_term(cluster, raftctl):
     cluster.answers("/v1/trigger/transfer-leader", problem(412, "precondition_failed"))
     raftctl(f"rejoin-node 1 {SURE}")
+    assert cluster.paths.count("/v1/trigger/transfer-leader") == 2
 
 
 def test_write_whose_reply_was_lost_is_not_reported_as_refused(cluster, raftctl):

@@ -151,12 +151,12 @@ def test_a_faulty_node_is_left_at_the_start(cluster, raftctl, polls, status, cod
 
 def test_a_balancer_without_nodes_is_waited_out_at_the_start(cluster, raftctl):
     cluster.answers(CHANGES, *[lambda _: httpx.Response(503)] * 9, reply(6, ("put", "k", 6)), method="GET")
-    raftctl("kv watch k --after 5 --count 1")
+    assert raftctl("kv watch k --after 5 --count 1").out.split() == ["6", "put", "k", "new"]
 
 
 def test_a_proxy_that_loses_its_route_later_is_waited_out(cluster, raftctl):
     cluster.answers(CHANGES, reply(5), *[lambda _: httpx.Response(404)] * 9, reply(6, ("put", "k", 6)), method="GET")
-    raftctl("kv watch k --after 5 --count 1")
+    assert raftctl("kv watch k --after 5 --count 1").out.split() == ["6", "put", "k", "new"]
 
 
 def test_a_revoked_token_ends_the_watch(cluster, raftctl, polls):

@@ -169,6 +169,8 @@ def test_a_late_release_proves_no_loss(raftctl, cluster, monkeypatch):
 def test_a_renewal_leaves_a_failed_node(raftctl, cluster):
     cluster.answers(PATH, *[problem(500, "fatal")] * 100, method="PATCH", node=1)
     raftctl("lock k -- true")
+    asked = [node for method, node, *_ in cluster.mutations if method == "PATCH"]
+    assert asked[0] == 1 != asked[-1]
 
 
 @pytest.mark.slow

@@ -165,7 +165,7 @@ def test_a_blank_rejoin_that_is_done_may_be_repeated_on_any_machine(cluster, raf
 def test_any_other_value_is_no_record_of_past_runs(cluster, raftctl, value):
     cluster.keys[PAST_RUNS_KEY] = (value, 5)
     cluster.lose(3)
-    raftctl(BLANK)
+    assert raftctl(f"{BLANK} -o json").data["changed"] is True
 
 
 # -- fields ----------------------------------------------------------------------------------------

@@ -184,7 +184,7 @@ def test_a_rebuild_of_two_days_ago_does_not_stop_it(cluster, raftctl):
     rebuilt_before(cluster, raftctl)
     value, revision = cluster.keys[PAST_RUNS_KEY]
     cluster.keys[PAST_RUNS_KEY] = (json.dumps([json.loads(value)[0] | {"at": "2020-01-01T00:00:00Z"}]).encode(), revision)
-    raftctl(FIX)
+    assert commands(raftctl(FIX)) == ["rejoin-node 3"]
 
 
 @pytest.mark.parametrize(("is_damaged_again", "code"), [(True, 10), (False, 0)])
