@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from coordination_clients import WAIT_S, Change, Client, client_of
 from coordination_memory import growth_mib
 from load import Load, h2load, longest_gap_ms, wrk
-from rows import Group, Options, Row, alone, turns
+from rows import Group, Options, Row, alone, trees_since, turns
 from systems import BenchError, Etcd, Ours, System, installed_build, newest_etcd
 
 T = TypeVar("T")
@@ -59,7 +59,7 @@ FILL_MARGIN: Final = 1.5
 def watches(options: Options) -> Iterator[Row]:
     """The time from a put until a watcher has it, and the rate of puts beside 1,000 watchers of other keys."""
     _allow_many_connections()
-    with _running() as systems:
+    with _running(options) as systems:
         yield from _delivery_rows(systems, options)
         yield _crowd_row(systems, options)
 
@@ -73,7 +73,7 @@ def _delivery_rows(systems: dict[str, System], options: Options) -> Iterator[Row
                 for (pace, pause_s), (where, offsets) in product(PACES.items(), PLACES.items()):
                     took_s = [s for offset in offsets for s in finish(deliveries_s(system, writer, offset, count, pause_s))]
                     title = f"{PREFIX}from a put to a watcher at {where}{pace}"
-                    goals = {peer: 1.0 for peer in systems if peer != "ours" and pause_s}
+                    goals = {peer: 1.0 for peer in systems if peer.startswith("etcd") and pause_s}
                     rows.setdefault(title, Row(title, "µs", goals, below=True)).add(name, 1e6 * statistics.median(took_s))
     yield from rows.values()
 
@@ -110,7 +110,7 @@ def expiry(options: Options) -> Iterator[Row]:
     """How late a key expires in a quiet cluster."""
     usual = Row(f"{PREFIX}how late a key expires, median", "ms", {}, below=True)
     worst = Row(f"{PREFIX}how late a key expires, the latest of {QUIET_KEYS}", "ms", {LATENESS_GOAL: 1.0}, below=True)
-    with _running() as systems:
+    with _running(options) as systems:
         for name in turns(list(systems), options.rounds):
             with alone(systems, name) as system:
                 late_s = finish(lateness_s(system, QUIET_KEYS))
@@ -123,9 +123,9 @@ def expiry(options: Options) -> Iterator[Row]:
 
 def mass_expiry(options: Options) -> Iterator[Row]:
     """100,000 keys that are due together, beside a writer: the time until they are gone, and the elections."""
-    clusters = _clusters()
+    clusters = _clusters(options)
     what = f"{PREFIX}{options.expiring_keys:,} keys that are due together"
-    gone = Row(f"{what}: until all are gone", "ms", {peer: 1.0 for peer in clusters if peer != "ours"}, below=True)
+    gone = Row(f"{what}: until all are gone", "ms", {peer: 1.0 for peer in clusters if peer.startswith("etcd")}, below=True)
     writer = Row(f"{what}: a writer's longest time without a successful put", "ms", {}, below=True)
     elections = Row(f"{what}: elections", "elections", {ONE_ELECTION: 0.0}, below=True, is_count=True)
     within_s: float = WITHIN_S
@@ -142,7 +142,8 @@ def mass_expiry(options: Options) -> Iterator[Row]:
             if name == "ours":  # a lower bound could meet no goal
                 raise BenchError(progress)
             gone.notes.append(progress)
-        within_s = PEER_TIMES * seen.gone_s
+        if name == "ours":
+            within_s = PEER_TIMES * seen.gone_s
         gone.add(name, 1000 * seen.gone_s)
         gone.notes.append(f"{name}: writing the keys took {seen.fill_s:.0f} s")
         writer.add(name, seen.writer_gap_ms)
@@ -155,17 +156,18 @@ def _allow_many_connections() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
-def _clusters() -> dict[str, System]:
+def _clusters(options: Options) -> dict[str, System]:
     etcds = newest_etcd()
     if not etcds:
         raise BenchError("there is no etcd (sh benchmarks/install.sh)")
-    return {"ours": Ours(tree=installed_build())} | {name: Etcd(binary) for name, binary in etcds.items()}
+    ours: dict[str, System] = {name: Ours(tree=tree) for name, tree in trees_since((0, 7), options).items()}
+    return ours | {name: Etcd(binary) for name, binary in etcds.items()}
 
 
 @contextmanager
-def _running() -> Iterator[dict[str, System]]:
+def _running(options: Options) -> Iterator[dict[str, System]]:
     with ExitStack() as stack:
-        yield {name: stack.enter_context(system) for name, system in _clusters().items()}
+        yield {name: stack.enter_context(system) for name, system in _clusters(options).items()}
 
 
 def finish(measurement: Coroutine[Any, Any, T]) -> T:

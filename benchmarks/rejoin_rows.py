@@ -12,7 +12,6 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -23,7 +22,7 @@ from operators import OperatedEtcd, OperatedOurs
 from rejoin_watch import watch_rejoin
 from rows import Options, Row, trees_of
 from soak_samples import MIB
-from systems import NO_TLS, TLS_EVERYWHERE, BenchError, newest_etcd
+from systems import NO_TLS, TLS_EVERYWHERE, BenchError, newest_etcd, version_of
 
 WITH_WRITER: Final = f", at {WRITER_PER_S} puts/s"
 WITH_TLS: Final = ", with TLS"
@@ -51,7 +50,7 @@ def _rows(options: Options, tls: str, sizes: list[Size]) -> Iterator[Row]:
     etcds = newest_etcd() if ETCD in options.systems else {}
     if ETCD in options.systems and not etcds:
         raise BenchError("there is no etcd (sh benchmarks/install.sh)")
-    version = _version(trees[options.beside]) if options.beside else ""
+    version = version_of(trees[options.beside]) if options.beside else ""
     suffix = "" if tls == NO_TLS else WITH_TLS
     failures = []
     for size in sizes:
@@ -119,10 +118,6 @@ def prepare_round(cluster: Cluster) -> None:
                 pass
     os.sync()
     cluster.await_calm()
-
-
-def _version(tree: Path) -> str:
-    return str(tomllib.loads((tree / "pyproject.toml").read_text("utf-8"))["project"]["version"])
 
 
 def _has_sha_instructions() -> bool:

@@ -32,6 +32,7 @@ from systems import (
     importing,
     installed_build,
     tree_of,
+    version_of,
 )
 
 HERE = Path(__file__).resolve().parent
@@ -156,6 +157,12 @@ def trees_of(options: Options, *, plain: bool = False) -> dict[str, Path]:
     if options.beside:
         trees[options.beside] = tree_of(options.beside)
     return trees
+
+
+def trees_since(version: tuple[int, int], options: Options) -> dict[str, Path]:
+    """Return the trees for the rows of a feature that came with `version`."""
+    trees = trees_of(options)
+    return {name: tree for name, tree in trees.items() if tuple(map(int, version_of(tree).split(".")[:2])) >= version}
 
 
 def _peers(stack: ExitStack, trees: dict[str, Path], timeouts: tuple[int, int] | None = None) -> dict[str, System]:

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 from load import CONDITIONAL_PUT, h2load, wrk
-from rows import GRPC, Options, Row, add_best, alone, trees_of, turns
+from rows import GRPC, Options, Row, add_best, alone, trees_since, turns
 from secured_systems import READ_KEYS, SecuredEtcd, SecuredOurs
 from systems import BenchError, System, etcd_binaries
 
@@ -50,7 +50,7 @@ def secured(options: Options) -> Iterator[Row]:
     rows = [(Row(f"secured: {title}", "1/s", {GRPC: request.goal}), request) for title, request in REQUESTS.items()]
     with ExitStack() as stack:
         systems: dict[str, System] = {}
-        for name, tree in trees_of(options).items():
+        for name, tree in trees_since((0, 7), options).items():
             systems[name] = stack.enter_context(SecuredOurs(tree))
             _send_safe_puts(systems[name], options.remembered_keys)
         systems |= {name: stack.enter_context(SecuredEtcd(binary)) for name, binary in binaries.items()}

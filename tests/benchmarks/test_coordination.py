@@ -24,7 +24,7 @@ from coordination_rows import (
     puts_beside_watchers,
     writing_process,
 )
-from rows import Options
+from rows import Options, trees_since
 from systems import BenchError, Etcd, Ours, newest_etcd
 
 from scripts import published_results
@@ -87,7 +87,7 @@ def mass_expiry_rows(monkeypatch, ours, etcd):
     """Return the rows for systems that have deleted so many of 100 keys."""
     clusters = {name: MagicMock(**{"__enter__.return_value.term.return_value": 2}) for name in ("ours", "etcd 3.5")}
     seen = [MassExpiry(1, ours, 10, 5), MassExpiry(1, etcd, 120, 5)]
-    monkeypatch.setattr(coordination_rows, "_clusters", lambda: clusters)
+    monkeypatch.setattr(coordination_rows, "_clusters", lambda _: clusters)
     monkeypatch.setattr(coordination_rows, "expire_together", AsyncMock(side_effect=seen))
     return list(coordination_rows.mass_expiry(Options(1, 1, 1, expiring_keys=100)))
 
@@ -101,3 +101,10 @@ def test_the_time_of_an_unfinished_peer_is_shown_as_a_lower_bound(monkeypatch):
 def test_our_unfinished_expiry_meets_no_goal(monkeypatch):
     with pytest.raises(BenchError, match="99 keys"):
         mass_expiry_rows(monkeypatch, ours=99, etcd=99)
+
+
+@pytest.mark.parametrize(("version", "names"), [("0.6.0", ["ours"]), ("0.7.0", ["ours", "v"]), ("0.10.0", ["ours", "v"])])
+def test_an_earlier_version_is_measured_if_it_has_the_feature(tmp_path, monkeypatch, version, names):
+    (tmp_path / "pyproject.toml").write_text(f'project.version = "{version}"')
+    monkeypatch.setattr("rows.tree_of", lambda _: tmp_path)
+    assert list(trees_since((0, 7), Options(1, 1, 1, beside="v"))) == names
