@@ -51,7 +51,7 @@ LIMITS: Final = {
         (
             "remembered `Idempotency-Key`s of writes",
             f"{store.REMEMBERED_MAX:,}, also across restarts",
-            "The oldest is forgotten.",
+            "The oldest is forgotten, so a later retry of its write is applied again. This also limits the retries of `raftctl kv`.",
         ),
         (
             "[prefixes of a credential](security.md#limit-a-client-to-prefixes)",

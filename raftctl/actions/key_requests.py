@@ -27,7 +27,7 @@ _REPORT_AFTER_S = 1.0
 
 def until_decided(session: Session, attempt: Callable[[], T]) -> T:
     """Retry until the answer is final. Repeating a write is safe, because its request id makes it take effect
-    only once.
+    only once, for as long as the cluster remembers that id.
 
     If the reply to an attempt is lost, that attempt may have taken effect, and a later refusal does not disprove
     that. So its error is remembered as `unknown_outcome`, and from then on refusals are retried too.
