@@ -441,7 +441,11 @@ def _expiry(facts: DoctorInput) -> Iterator[Diagnosis]:
         evidence = f"keys with a ttl do not expire, because the leader, node {facts.now.leader_id}, is older than 0.7.0"
     else:
         evidence = f"keys with a ttl will stay too long if a node older than 0.7.0 leads: {node_list(older)}"
-    yield Diagnosis(Severity.WARN, evidence, _to_finish_upgrade(facts))
+    if any(status.coordinates for status in facts.now.of_members):
+        fix = _to_finish_upgrade(facts)
+    else:  # after a downgrade, there is no upgrade to finish
+        fix = Advice("upgrade every node to 0.7.0 or later", "or delete those keys: docs/earlier-versions.md#downgrades")
+    yield Diagnosis(Severity.WARN, evidence, fix)
 
 
 def _to_finish_upgrade(facts: DoctorInput) -> Advice:

@@ -291,8 +291,11 @@ def test_doctor_reports_expiring_keys_after_a_downgrade(cluster, raftctl, monkey
     cluster.keys |= with_ttl(b"k", 3) if has_ttl else {}
     for status in cluster.nodes.values():
         status["version"] = "0.6.0"
-    rules = [one["rule"] for one in raftctl("doctor -o json", code=None).data["findings"]]
-    assert ("expiry" in rules) == has_ttl
+    fixes = {one["rule"]: one["fix"] for one in raftctl("doctor -o json", code=None).data["findings"]}
+    assert ("expiry" in fixes) == has_ttl
+    if has_ttl:
+        assert "0.7.0 or later" in fixes["expiry"]
+        assert "earlier-versions.md#downgrades" in fixes["expiry"]
 
 
 @pytest.fixture
