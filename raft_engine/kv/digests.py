@@ -196,6 +196,9 @@ class Digests:
         """
         with self._changed:
             newest = Digest(view, self._damage.count, view_s, hashing)
+            replaced = self._marks.get(view.last_applied.index)  # each of two transfers may mark the same state
+            if replaced is not None and not replaced.is_requested:
+                self._abandon(replaced)  # it would never get another turn, and its transfer would wait for ever
             self._marks[view.last_applied.index] = newest
             if value or hashing is Hashing.NOTHING:
                 newest.value.set_result(value)

@@ -357,6 +357,30 @@ def test_the_end_of_a_file_waits_for_a_check_that_is_nearly_done(stores, monkeyp
         )
 
 
+@pytest.mark.parametrize("is_requested", [False, True])
+def test_a_transfer_ends_although_a_second_one_of_the_same_state_interrupts_its_check(stores, monkeypatch, is_requested):
+    def blocks(pinned):
+        for block in all_blocks(pinned):
+            if pinned.read_count == pinned.key_count:
+                is_nearly_done.set()
+                may_go_on.wait(60)
+            yield block
+
+    is_nearly_done, may_go_on, all_blocks, log = threading.Event(), threading.Event(), Pinned.blocks, stores("sm")
+    monkeypatch.setattr(Pinned, "blocks", blocks)
+    fill(log, b"a")
+    with closing(log.store.hold_file()) as first, closing(log.store.hold_file()) as second:
+        size = first.size()
+        first.begin_digest()
+        assert is_nearly_done.wait(60)
+        if is_requested:
+            log.store.digest_at(log.store.last_applied.index)
+        second.begin_digest()
+        may_go_on.set()
+        assert log.store.digest_at(log.store.last_applied.index).value.result() == digest(log.store)
+        assert (len(first.read(0, size)), first.is_checked, second.is_checked) == (size, is_requested, True)
+
+
 def test_a_check_that_has_not_begun_is_left_to_the_receiver(stores):
     log = stores("sm")
     fill(log, b"a")
