@@ -61,7 +61,7 @@ def last_chart(lab: Lab) -> str:
     with _taken_back(lab):
         lab.operator.type(f"{steps.UPGRADE} --set image={images.NEW},{ONE_ZONE}")
         _wait_until_halted(lab)
-        lab.follow("Return to a chart of version 0.6.0", {"REVISION": 1})
+        lab.follow("End a halted rollout", {"REVISION": 1})
     lab.follow("Change settings, or upgrade", steps.NEXT_IMAGE)
     steps.wait_for_setup(lab)
     versions = [status["version"] for status in steps.statuses(lab).values()]
