@@ -9,8 +9,8 @@ from raft_engine import __version__
 from tests.acceptance.releases import RELEASED
 from tests.rehearsal.kubernetes import images
 from tests.rehearsal.kubernetes.events import steps
-from tests.rehearsal.kubernetes.lab import GUIDE, RAFTCTL, Lab, shown
-from tests.rehearsal.programs import require, run, wait_until
+from tests.rehearsal.kubernetes.lab import GUIDE, MANIFESTS_GUIDE, RAFTCTL, Lab, shown
+from tests.rehearsal.programs import Failure, require, run, wait_until
 from tests.rehearsal.wheels import LAST_RELEASE, ROOT
 from tests.samples import commands
 
@@ -67,8 +67,12 @@ def released_set_up(lab: Lab) -> str:
 
 
 def _released_commands(version: str, heading: str) -> list[str]:
-    guide = run("git", "-C", ROOT, "show", f"{RELEASED[version]}:docs/{GUIDE}")
-    return commands(guide.partition(f"\n## {heading}\n")[2].partition("\n##")[0])
+    """Return the commands of a section, from whichever of the two guides has them in that release."""
+    for page in (GUIDE, MANIFESTS_GUIDE):
+        guide = run("git", "-C", ROOT / "docs", "show", f"{RELEASED[version]}:./{page}")
+        if lines := commands(guide.partition(f"\n## {heading}\n")[2].partition("\n##")[0]):
+            return lines
+    raise Failure(f"the guides of {version} have no commands in a section {heading!r}")
 
 
 def _wait_for_the_job(lab: Lab) -> None:
