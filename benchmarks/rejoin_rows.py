@@ -22,7 +22,8 @@ from operators import OperatedEtcd, OperatedOurs
 from rejoin_watch import watch_rejoin
 from rows import Options, Row, trees_of
 from soak_samples import MIB
-from systems import NO_TLS, TLS_EVERYWHERE, BenchError, newest_etcd, version_of
+from surroundings import version_of
+from systems import NO_TLS, TLS_EVERYWHERE, BenchError, newest_etcd
 
 WITH_WRITER: Final = f", at {WRITER_PER_S} puts/s"
 WITH_TLS: Final = ", with TLS"

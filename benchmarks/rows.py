@@ -20,6 +20,7 @@ from functools import partial
 from pathlib import Path
 
 from load import Gap, Load, h2load, open_loop, spread, wrk
+from surroundings import version_of
 from systems import (
     NO_TLS,
     ROOT,
@@ -32,7 +33,6 @@ from systems import (
     importing,
     installed_build,
     tree_of,
-    version_of,
 )
 
 HERE = Path(__file__).resolve().parent

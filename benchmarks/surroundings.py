@@ -61,12 +61,16 @@ def clone_path(text: str) -> Path:
     return Path(text)
 
 
+def version_of(tree: Path) -> str:
+    return str(tomllib.loads((tree / "pyproject.toml").read_text("utf-8"))["project"]["version"])
+
+
 def about() -> dict[str, object]:
     """Return date, commit, version and machine."""
     return {
         "date": dt.datetime.now(dt.UTC).isoformat(timespec="seconds"),
         "commit": _commit(),
-        "version": tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"],
+        "version": version_of(ROOT),
         "machine": f"{os.cpu_count()} processors of {_processor()}, {_memory_gib()} GiB, {_python()}",
     }
 

@@ -21,7 +21,6 @@ import subprocess
 import sys
 import sysconfig
 import time
-import tomllib
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterable
@@ -442,10 +441,6 @@ def tree_of(commit: str, *, plain: bool = False) -> Path:
     if built.returncode != 0:
         raise BenchError(f"{commit} cannot be compiled: {built.stderr.strip()}")
     return tree / COMPILED.name
-
-
-def version_of(tree: Path) -> str:
-    return str(tomllib.loads((tree / "pyproject.toml").read_text("utf-8"))["project"]["version"])
 
 
 def importing(tree: Path) -> dict[str, str]:
