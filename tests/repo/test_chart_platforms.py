@@ -208,6 +208,7 @@ def test_the_names_and_fields_of_0_6_0_stay(released, release):
     nodes = new[f"StatefulSet/{release}"]
     (container,) = nodes["spec"]["template"]["spec"]["containers"]
     del nodes["metadata"]["annotations"], nodes["spec"]["template"]["metadata"]["annotations"]
+    del new[f"PersistentVolumeClaim/{release}-backups"]["metadata"]["annotations"]["argocd.argoproj.io/sync-options"]
     container["env"] = [variable for variable in container["env"] if variable["name"] != "POD_IP"]
     container["args"] = old[f"StatefulSet/{release}"]["spec"]["template"]["spec"]["containers"][0]["args"]
     of_jobs = re.compile(r"Job/|(ServiceAccount|Role|RoleBinding|ConfigMap)/.*-(guard|setup)")
