@@ -203,9 +203,11 @@ class DamageWatch:
         return self.is_halted
 
     def state_replaced(self) -> None:
-        """Forget all findings, because a leader's snapshot has replaced the state."""
+        """Forget the findings about a state that a leader's snapshot has replaced.
+
+        The state machine has cleared `KnownDamage` itself. A read may since have found damage in the new state.
+        """
         self.is_halted = False
-        self._read_findings.clear()
         self._update(differs=_NO_DIFFERENCE, is_copy=False)
 
     def _update_soon(self) -> None:

@@ -364,6 +364,7 @@ class ServiceMachine:
         self._save_keys()
         with self._gate, no_space_errors(may_pass=self._waits_for_space):  # the next start restores it again
             self.inner.restore(prefixed(first, rest), last_log_id)
+            self.keys.known_damage.clear()
             self.inner_applied = last_log_id
         if self._results is not None:
             self._results.skip(last_log_id)

@@ -12,6 +12,7 @@ import pytest
 from raft_engine.errors import TransportError
 from raft_engine.kv import open_views, reserved_file
 from raft_engine.kv.database import Pinned
+from raft_engine.kv.disk_store import DiskStore
 from raft_engine.lifecycle import early_copy
 from raft_engine.runtime.snapshot_pacing import Pace
 from raft_engine.storage import early_copy_file
@@ -223,11 +224,19 @@ async def test_the_copy_is_hashed_from_the_disk(rebuild):
 
 
 @pytest.mark.usefixtures("bad_disk")
-async def test_a_transferred_file_is_read_from_the_disk(rebuild):
+async def test_a_transferred_file_is_read_from_the_disk_and_its_damage_outlasts_the_installation(rebuild, monkeypatch):
+    def restore_and_await_digest(store, path, last_log_id):
+        restore_file(store, path, last_log_id)
+        store.digest_at(last_log_id.index).value.exception(60)
+
+    restore_file = DiskStore.restore_file
+    monkeypatch.setattr(DiskStore, "restore_file", restore_and_await_digest)
     await rebuild.compare()
     await rebuild.wipe()
     await rebuild.node.start_raft()
-    await until(lambda: rebuild.node.store.damage)
+    await until(lambda: rebuild.node.raft.metrics().applied.index >= rebuild.mark)
+    assert "a page is altered" in rebuild.node.store.damage
+    assert [alarm.code for alarm in rebuild.node.scrub.damage.alarms()] == ["state_damaged"]
 
 
 @pytest.mark.usefixtures("bad_disk")

@@ -16,7 +16,9 @@ from raft_engine.kv.digests import MARK_DATA
 from raft_engine.server import scrub
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.service.program import program_of
+from raft_engine.service.state_machine import ServiceMachine
 from raft_engine.storage.directory.state_note import Note, read_note, write_note
+from raft_engine.types.log_id import LogId
 from tests.polling import DEADLINE_S, until
 from tests.service.lottery import Lottery, edited
 from tests.service.services import Counter, Services, node_of
@@ -183,3 +185,13 @@ def test_the_program_changes_with_the_source_of_the_class(tmp_path, monkeypatch)
 async def test_a_negative_interval_is_refused(tmp_path):
     with pytest.raises(ConfigError, match="scrub_interval_s"):
         await Services(tmp_path, 1).open(1, scrub_interval_s=-1)
+
+
+def test_only_a_complete_restore_clears_the_damage_of_an_application(tmp_path):
+    machine = ServiceMachine(Counter(), tmp_path / "keys")
+    machine.keys.known_damage.record("a page is altered")
+    with pytest.raises(ValueError, match="no number"):
+        machine.restore([b"no number"], LogId(1, 1, 5))
+    assert machine.keys.known_damage.reason == "a page is altered"
+    machine.restore([b"7"], LogId(1, 1, 5))
+    assert (machine.inner.value, machine.keys.known_damage.reason) == (7, "")
