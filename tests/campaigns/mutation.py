@@ -57,9 +57,13 @@ def _files(directory: str, names: str) -> list[str]:
 
 PARTS = {
     "triggers": Part(
-        [*_files("raftctl/actions/", "triggers purge election forced_election"), "raftctl/checks/trigger_rules.py"],
         [
-            *_files("tests/raftctl/actions/test_", "triggers trigger_plans triggers_in_trouble"),
+            *_files("raftctl/actions/", "triggers purge election forced_election"),
+            *_files("raftctl/checks/", "trigger_rules leader_fitness"),
+        ],
+        [
+            *_files("tests/raftctl/actions/test_", "triggers trigger_plans triggers_in_trouble purge_on_full_disk"),
+            "tests/raftctl/checks/test_leader_fitness.py",
             "tests/raftctl/commands/test_preferred_leader.py",
         ],
         is_pure=True,
@@ -68,7 +72,7 @@ PARTS = {
         _files("raftctl/checks/", "member_rules space_rules rejoin_rules restore_rules backup_rules"),
         [
             *_files("tests/raftctl/checks/test_", "member_rules rejoin_rules restore_rules backup_rules"),
-            "tests/raftctl/actions/test_backup.py",
+            *_files("tests/raftctl/actions/test_", "backup purge_on_full_disk"),
         ],
         is_pure=True,
     ),

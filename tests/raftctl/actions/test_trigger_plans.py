@@ -472,6 +472,67 @@ def test_a_report_says_what_was_asked_only_if_the_node_was_sent_a_lower_limit(sn
     assert (detail.startswith("purged"), "asked for 999" in detail) == (True, adds_remark)
 
 
+def full_disk(purgeable_bytes: int | None = 300) -> dict:
+    """Return the status of a node that a full disk has stopped, and that needs 900 free bytes."""
+    return STOPPED | {"full_disk": {"purgeable_bytes": purgeable_bytes, "needed_bytes": 900}}
+
+
+@pytest.mark.parametrize(("free", "is_advised"), [(2**20 - 1, False), (2**20, True), (None, True)])
+def test_a_snapshot_is_advised_unless_the_disk_is_known_to_be_nearly_full(free, is_advised):
+    assert ("--snapshot" in steps(purge(70, free_bytes=free))) is is_advised
+
+
+@pytest.mark.parametrize(("status", "starts"), [(full_disk(), True), (STOPPED, False), ({}, False)])
+def test_a_purge_starts_only_an_engine_that_a_full_disk_has_stopped(status, starts):
+    action = purge(50, purged=log_id(50), **status)
+    assert ("start the engine" in steps(action), action.has_work) == (starts, starts)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_seen"),
+    [(full_disk(), {}, True), (full_disk(), STOPPED, False), (full_disk(), {"fatal": "ENOSPC"}, False), ({}, STOPPED, True)],
+)
+def test_only_a_purge_on_a_full_disk_waits_for_the_engine(before, after, is_seen):
+    assert bool(purge(50, **before).seen(poll({1: after | {"purged": log_id(50)}}))) is is_seen
+
+
+def test_the_report_of_a_purge_on_a_full_disk_says_what_was_asked():
+    mine = session()
+    mine.engine.purge_log.return_value = ActionReply(action="purge_log", node=1, observed=True, detail="purged")
+    assert "asked for 999" in purge_log(mine, poll({1: full_disk()}), 1, 999, strict=False).send().detail
+
+
+@pytest.mark.parametrize(
+    ("leader", "status", "is_named"), [(None, full_disk(), True), (None, {}, False), (1, full_disk(), False)]
+)
+def test_a_follower_names_a_lagging_node_only_if_a_full_disk_has_left_no_leader(leader, status, is_named):
+    observed = poll({2: status, 3: {"last_log": log_id(39)}}, leader=leader)
+    assert ("node 3" in steps(purge_log(session(), observed, 2, 40, strict=False))) is is_named
+
+
+@pytest.mark.parametrize(
+    ("upto", "strict", "failed"), [(50, True, "frees-space"), (51, True, "snapshot-covers"), (51, False, "frees-space")]
+)
+def test_a_purge_on_a_full_disk_must_free_space_unless_strict_refuses_it_first(upto, strict, failed):
+    assert objections(purge(upto, strict=strict, free_bytes=0, **full_disk(0))) == {failed: "fail"}
+
+
+@pytest.mark.parametrize(
+    ("purgeable", "status", "verdict", "words"),
+    [
+        (None, {"free_bytes": 0}, "ok", ["measuring"]),
+        (300, {"free_bytes": 0}, "ok", ["300 B"]),
+        (0, {"free_bytes": 900}, "ok", ["900 B free"]),
+        (0, {"free_bytes": 899}, "fail", ["has 899 B", "no whole log file"]),
+        (0, {"free_bytes": 0, "snapshot": None}, "fail", ["has 0 B", "no snapshot"]),
+    ],
+)
+def test_a_full_disk_needs_log_to_delete_or_enough_free_space(purgeable, status, verdict, words):
+    found = rule(purge(50, **full_disk(purgeable), **status), "frees-space")
+    assert found.verdict == verdict
+    assert mentions(found.measured, *words)
+
+
 # -- transfer --------------------------------------------------------------------------------------
 
 
@@ -488,6 +549,15 @@ def test_a_transfer_names_the_leader_that_hands_over():
 def test_a_transfer_says_if_its_target_is_drained(is_drained):
     observed = poll({2: {"runtime_config": {"enable_elect": not is_drained}}})
     assert ("drained" in steps(transfer(observed))) is is_drained
+
+
+@pytest.mark.parametrize(("to", "probes"), [(None, True), (2, True), (1, False), (4, False)])
+def test_links_are_not_probed_for_a_target_that_leads_or_is_down(to, probes):
+    mine = session(dry_run=True)
+    mine.deadline.left_s = 60
+    mine.client.unreached_peers.return_value = {}
+    triggers.transfer_leader(mine, poll({4: STOPPED}, voters=(1, 2, 3, 4)), to)
+    assert mine.client.unreached_peers.called is probes
 
 
 def test_a_transfer_to_the_leader_is_reported_as_observed():

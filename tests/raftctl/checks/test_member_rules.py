@@ -19,7 +19,7 @@ from raftctl.checks.member_rules import (
     tolerance_left,
     voters_up_without,
 )
-from raftctl.checks.space_rules import enough_space, space_for_fewer_voters
+from raftctl.checks.space_rules import enough_space, fits_only_without_old_data, space_after_purge, space_for_fewer_voters
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.polls import (
@@ -314,6 +314,54 @@ def test_fewer_than_three_voters_need_room_for_full_snapshots(voters, missing, v
     assert [found.verdict for found in space_for_fewer_voters(observed, voters)] == verdicts
 
 
+@cases(
+    "status, verdicts",
+    {
+        "the first snapshot does not fit": (CHECKPOINT | {"free_bytes": ROWS - 1}, ["fail"]),
+        "only the first snapshot fits": (CHECKPOINT | {"free_bytes": ROWS}, ["warn"]),
+        "no snapshot yet": ({"snapshot": None, "free_bytes": 0}, ["warn"]),
+        "it writes full snapshots already": ({"free_bytes": 0}, []),
+        "no database file": (CHECKPOINT | {"kv": UNMEASURED, "free_bytes": 0}, []),
+        "unknown free space": (CHECKPOINT | {"free_bytes": None}, []),
+    },
+)
+def test_fewer_voters_are_refused_only_if_a_node_would_stop(status, verdicts):
+    assert [found.verdict for found in space_for_fewer_voters(with_store({}, status), {2, 3})] == verdicts
+
+
+def test_a_voter_that_would_stop_is_told_to_make_room_for_two_snapshots():
+    (found,) = space_for_fewer_voters(with_store({}, CHECKPOINT | {"free_bytes": 100 * MIB}), {3})
+    assert mentions(str(found.hint), "free 364", "node 3")
+
+
+@pytest.mark.parametrize(("voters", "expected"), [(3, [("warn", True)]), (2, [])])
+def test_only_the_change_to_fewer_than_three_voters_gets_one_overridable_warning(voters, expected):
+    tight = CHECKPOINT | {"kv": STORE, "free_bytes": ROWS}
+    findings = space_for_fewer_voters(poll(voters, own={1: tight, 2: tight}), {1, 2})
+    assert [(found.verdict, found.overridable) for found in findings] == expected
+
+
+@cases(
+    "purged, target, warns",
+    {
+        "the snapshot just fits": (None, {"free_bytes": SPACE_RESERVE_BYTES}, False),
+        "a byte is missing": (None, {"free_bytes": SPACE_RESERVE_BYTES - 1}, True),
+        "a full disk has stopped it": (None, {"free_bytes": SPACE_RESERVE_BYTES, "full_disk": {}}, True),
+        "unknown free space": (None, {"free_bytes": None}, False),
+        "an empty log": (None, {"last_log": None}, False),
+        "one entry": (None, {"last_log": log_id(1)}, True),
+        "it has all purged entries": (None, {"last_log": log_id(50)}, False),
+        "it can still catch up from the log": (log_id(49), {}, True),
+        "it needs a snapshot anyway": (log_id(49), {"last_log": log_id(48)}, False),
+    },
+)
+def test_a_purge_warns_if_it_causes_a_snapshot_that_may_not_fit(purged, target, warns):
+    behind = {"last_log": log_id(49), "free_bytes": 0}
+    observed = poll(own={1: {"purged": purged}, 2: behind, 3: behind | target})
+    findings = space_after_purge(observed, observed.leader, 50, [3])
+    assert [(found.verdict, found.overridable) for found in findings] == ([("warn", True)] if warns else [])
+
+
 def test_a_full_leader_is_told_how_much_to_free():
     found = enough_space(poll(own={1: {"free_bytes": BULK_RESERVE_BYTES - 7}}), 3)
     assert "free 7 B on node 1" in found.hint
@@ -356,6 +404,11 @@ def test_discarded_data_counts_as_free_space(target, store, old_bytes):
 def test_without_a_leader_the_target_needs_the_reserve_whatever_it_discards():
     polls = [poll(leader=None, own={3: {"free_bytes": free}}) for free in (SPACE_RESERVE_BYTES - 1, SPACE_RESERVE_BYTES)]
     assert [enough_space(observed, 3, discards=True).verdict for observed in polls] == ["fail", "ok"]
+
+
+@pytest.mark.parametrize(("missing", "expected"), [(0, False), (1, True), (OLD_FILE, True), (OLD_FILE + 1, False)])
+def test_a_rebuild_may_fit_only_without_the_old_data(missing, expected):
+    assert fits_only_without_old_data(lacking(missing), 3) is expected
 
 
 def test_data_that_is_kept_does_not_count_as_free_space():
