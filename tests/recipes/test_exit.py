@@ -45,7 +45,10 @@ wait_for_end, may_end = os.pipe()
 """
 CLIENT = "sync.connect(Shared, sys.argv[1], timeout_s=60)"
 ORDERS = pytest.mark.parametrize("first", ["import multiprocessing.util", ""], ids=["imported before", "imported after"])
-WORKER = "lock.acquire(); forking.Process(target=work).start(); report_before_each_wait_for_a_child()"
+WORKER = """
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # or a daemon may be gone before Python waits for it
+lock.acquire(); forking.Process(target=work).start(); report_before_each_wait_for_a_child()
+"""
 
 
 @pytest.fixture
