@@ -8,6 +8,7 @@ import pytest
 
 from raft_engine.kv import recent
 from raft_engine.management import watchers
+from raft_engine.runtime import apply_worker
 from tests.polling import until
 from tests.server.node_cluster import Cluster
 
@@ -77,6 +78,7 @@ async def test_a_poll_ends_when_the_engine_is_stopped_for_a_wipe(cluster):
 async def test_a_quiet_watch_outlives_a_restart_of_each_node(cluster, monkeypatch, what):
     monkeypatch.setattr(recent, "PART_BYTES", 1)
     monkeypatch.setattr(recent, "WINDOW_BYTES", 5000)
+    monkeypatch.setattr(apply_worker, "PIECE_BYTES", 1000)  # as with the real sizes, a replayed batch fits in the window
     revision = (await cluster.ask("GET", 1, "/v1/changes")).json()["upto_revision"]
     for number in (1, 2, 3):
         poll = await waiting(cluster, number, f"/v1/changes?prefix=app/&after_revision={revision}&wait=10m")
