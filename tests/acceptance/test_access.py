@@ -47,6 +47,8 @@ def test_a_rejoin_is_in_the_audit_log_of_its_node_though_that_was_wiped(guarded:
     begun = {line["id"]: line for line in lines if line["event"] == "begin"}
     ended = {line["id"]: line for line in lines if line["event"] == "end"}
     of_run = [line for line in begun.values() if line.get("run") == run]
-    assert ["/v1/node/stop-raft", "/v1/node/wipe", "/v1/node/start-raft"] == [line["path"] for line in of_run]
+    paths = [line["path"] for line in of_run]
+    assert ["/v1/node/stop-raft", "/v1/node/wipe", "/v1/node/start-raft"] == paths[:3]
+    assert set(paths[3:]) <= {"/v1/node/drop-cache"}  # once for each marker entry that the proof needs
     assert {("ann", "token", "disk replaced")} == {(line["who"], line["by"], line["reason"]) for line in of_run}
     assert begun.keys() == ended.keys()
