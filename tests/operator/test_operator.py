@@ -72,6 +72,13 @@ def test_repeated_purge_may_delete_spare_files_unconfirmed():
 
 
 @pytest.mark.full
+def test_snapshot_may_skip_a_node_whose_disk_has_only_just_recovered():
+    ended = simulate("--seed", 1798902293, "--only", "55,72,72.0,74,75,77,88,89", "--trace")
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "node 1 has a stalled disk, and is skipped" in ended.stdout.partition("the disk of node 1 works")[2]
+
+
+@pytest.mark.full
 def test_rejoins_that_copy_first_survive_faults():
     ended = simulate("--seed", 6, "--rough", "--focus", "early copy", "--focus", "rejoin-node", "--trace")
     assert ended.returncode == 0, ended.stdout + ended.stderr

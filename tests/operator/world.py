@@ -287,7 +287,11 @@ class World:
     @property
     def is_calm(self):
         """Whether the cluster is healthy, and no fault lasts."""
-        return not (network.cuts or network.slow or self.hanging(kernel.now) or self.illness())
+        return not (network.cuts or network.slow or self.hanging(kernel.now) or self._reports_stall() or self.illness())
+
+    def _reports_stall(self):
+        """A node reports a stall until its disk has worked for a whole stall timeout."""
+        return any(alarm.code == "disk_stalled" for one in self.engines().values() for alarm in one.alarms)
 
     def hanging(self, since):
         """Return the nodes whose disks have hung since this time, or longer."""
