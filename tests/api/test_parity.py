@@ -83,6 +83,7 @@ async def test_a_learner_that_is_added_again_is_no_change(make):
     assert not (await add_learner(cluster, 4)).changed
 
 
+@pytest.mark.slow
 async def test_a_learner_follows_the_next_leader(make):
     cluster = await grown(make)
     first = await cluster.leader()
@@ -156,6 +157,7 @@ async def test_watching_shows_every_change_of_leader(make):
     assert seen.leader == target
 
 
+@pytest.mark.slow
 async def test_a_leader_that_stopped_comes_back_as_a_follower_and_catches_up(make):
     cluster = await make()
     old = (await cluster.leader()).node_id
@@ -177,6 +179,7 @@ async def test_one_node_alone_begins_to_lead_when_it_restarts(make):
     assert cluster.machines[1].words == ["w", "x"]
 
 
+@pytest.mark.slow
 async def test_a_snapshot_keeps_the_membership_through_a_second_compaction(make):
     cluster = await grown(make)
     leader = await cluster.leader()
@@ -299,6 +302,7 @@ async def test_an_unconfirmed_read_names_the_nodes_that_confirmed(leader):
     assert ([1, 2, 3], [leader.node_id]) == (unconfirmed.value.cluster, unconfirmed.value.got)
 
 
+@pytest.mark.slow
 async def test_writers_are_sent_to_the_new_leader_while_leadership_moves(make):
     """A transfer costs a writer one more hop: no reply says that there is no leader, and nothing
     is lost or done twice.
@@ -462,6 +466,7 @@ async def test_a_node_that_lost_its_state_machine_recovers_when_there_is_a_quoru
     assert ["w"] * 10 == cluster.machines[node_id].words
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_the_wait_for_recovery_ends_in_vain(make):
     cluster, node_id, index = await stop_all_but_a_follower(make)
     await cluster.start(node_id)
@@ -511,6 +516,7 @@ async def test_every_progress_is_read_and_waited_for(make, wait, get):
     assert before + 5 <= get(await waiting) <= get(leader.metrics())
 
 
+@pytest.mark.slow
 async def test_the_progress_of_the_log_and_of_the_vote_go_on_under_the_next_leader(make):
     cluster = await make()
     first = await cluster.leader()

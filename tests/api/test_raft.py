@@ -152,6 +152,7 @@ async def test_a_node_alone_leads_and_serves(alone):
     assert (await alone.client_write(b"word")).result == 0
 
 
+@pytest.mark.slow
 async def test_the_others_elect_a_new_leader_when_the_old_one_stops(cluster):
     old = await cluster.leader()
     await old.client_write(b"before")
@@ -211,6 +212,7 @@ async def test_a_node_behind_the_cache_is_brought_up_from_the_log(cluster, monke
 # -- triggers --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_elect_on_a_follower_makes_it_leader_in_a_later_term(cluster):
     before = (await cluster.leader()).metrics().term
     follower = (await cluster.followers())[0]
@@ -301,6 +303,7 @@ async def test_a_voter_becomes_a_learner_and_a_voter_again(leader, cluster):
     assert not (await leader.wait().members(cluster.ids)).membership.membership.learners
 
 
+@pytest.mark.slow
 async def test_with_the_election_timer_off_no_node_campaigns_but_elect_still_works(leader, cluster):
     for raft in cluster.rafts.values():
         raft.set_runtime_flags(RuntimeFlags(enable_elect=False))
@@ -381,6 +384,7 @@ async def test_a_stopped_engine_says_so_and_keeps_its_last_metrics(leader, clust
     await leader.shutdown()
 
 
+@pytest.mark.slow
 async def test_a_failing_disk_ends_the_engine_and_nothing_is_acknowledged():
     cluster = Cluster()
     for node_id in cluster.ids:

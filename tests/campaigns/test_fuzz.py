@@ -94,6 +94,7 @@ def test_memory_that_is_taken_only_once_is_not_blamed_on_the_decoder():
     assert fuzz(target(lambda data: bytes(sizes.pop() if sizes else 0)), 0, 100) == 100
 
 
+@pytest.mark.slow
 def test_a_decoder_that_never_ends_is_stopped(monkeypatch):
     monkeypatch.setattr(harness, "BATCH_S_MAX", 0.2)
 

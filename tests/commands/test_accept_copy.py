@@ -34,6 +34,7 @@ def start(directory) -> Copied:
     return data_dir.identity.copied
 
 
+@pytest.mark.slow
 def test_a_copied_directory_is_noticed_until_it_is_accepted(copy, capsys):
     assert Copied.RUNNING == start(copy) == start(copy)
     assert 0 == main(["accept-copy", str(copy), "--confirm", "demo"])
@@ -49,11 +50,13 @@ def test_a_copy_whose_log_names_no_members_can_be_accepted(tmp_path, capsys):
     assert "is accepted" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_copy_can_be_accepted_before_its_node_was_started_on_it(copy):
     assert 0 == main(["accept-copy", str(copy), "--confirm", "demo"])
     assert Copied.NO == start(copy)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("typed", "code", "copied"), [("demo\n", 0, Copied.NO), ("yes\n", 20, Copied.RUNNING)])
 def test_the_operator_is_asked_what_the_program_cannot_know(copy, capsys, monkeypatch, typed, code, copied):
     start(copy)
@@ -89,6 +92,7 @@ def test_an_older_program_refuses_a_fenced_directory_rather_than_forget_it(copy)
     assert (copy / "identity.json").read_bytes().startswith(b'{"format":2,')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [True, False])
 def test_the_others_are_asked_with_the_certificates_of_node_toml(copy, tmp_path, monkeypatch, has_tls):
     authority = Authority(tmp_path / "ca")

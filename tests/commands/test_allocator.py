@@ -46,6 +46,7 @@ def arenas(how: str) -> int:
     return len(re.findall(r"<heap nr=", done.stdout))
 
 
+@pytest.mark.slow
 def test_eight_threads_share_one_arena():
     assert arenas("limited") == 1
 
@@ -72,6 +73,7 @@ print(round((resident() - before) / SEGMENT_BYTES))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("how", "kept"), [("limited", 0), ("unlimited", 1)])
 def test_the_memory_for_reading_a_log_segment_is_returned(how, kept):
     assert int(subprocess.check_output([sys.executable, "-c", SEGMENTS, how])) == kept

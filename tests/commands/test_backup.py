@@ -27,6 +27,7 @@ def read(path: Path) -> tuple[dict[bytes, Row], BackupFile]:
         return {row.key: row for row in backup.rows()}, backup
 
 
+@pytest.mark.slow
 def test_everything_readable_is_saved_and_nothing_is_changed(tmp_path, directory, capsys):
     before = contents(directory)
     assert main(["backup", str(directory), str(tmp_path / "n1.raftbackup")]) == 0

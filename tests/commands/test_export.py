@@ -116,6 +116,7 @@ def test_to_stdout_it_goes_alone(directory, capfdbinary):
     assert [lines[0]["line"], lines[-1]["line"]] == ["head", "end"]
 
 
+@pytest.mark.slow
 def test_the_file_is_new_private_and_elsewhere(directory, tmp_path, capsys):
     target = tmp_path / "out"
     exported(directory, target)

@@ -71,6 +71,7 @@ def test_scripts_get_one_document(directory, capsys):
     assert (report["problems"], report["notes"], report["running_process"]) == ([], [], None)
 
 
+@pytest.mark.slow
 def test_a_blank_node_and_a_wiped_one_are_sound(tmp_path, directory, capsys):
     open_dir(tmp_path / "blank").close()
     assert main(["inspect", str(tmp_path / "blank")]) == 0
@@ -277,6 +278,7 @@ def test_a_range_beyond_every_index_is_not_called_empty(text):
         entry_range(text)
 
 
+@pytest.mark.slow
 def test_only_what_is_in_the_log_can_be_listed(directory, capsys):
     assert [entry["index"] for entry in inspected(capsys, directory, "--entries", "..4")["entries"]] == [4]
     assert main(["inspect", str(directory), "--entries", "1..3"]) == 13

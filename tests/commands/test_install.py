@@ -33,6 +33,7 @@ def host(tmp_path, monkeypatch, capsys):
     return Host(tmp_path, monkeypatch, capsys)
 
 
+@pytest.mark.slow
 def test_a_dry_run_lists_the_changes_and_a_second_call_makes_none(host):
     assert host.install("--dry-run")["changes"] == host.install()["changes"]
     assert (host.install()["changed"], host.calls.count("start")) == (False, 1)
@@ -54,6 +55,7 @@ def test_the_data_of_another_node_is_refused(host):
     assert "node 2" in host.install(code=5)["error"]
 
 
+@pytest.mark.slow
 def test_a_taken_port_and_a_full_disk_are_refused(host, monkeypatch):
     port = int(load_node_config(host.directory / "node.toml").listen_raft.rpartition(":")[2])
     with socket.create_server(("127.0.0.1", port)):
@@ -62,6 +64,7 @@ def test_a_taken_port_and_a_full_disk_are_refused(host, monkeypatch):
     assert "7 MB" in host.install(code=5)["error"]
 
 
+@pytest.mark.slow
 def test_a_running_node_is_not_moved_to_an_address_on_which_it_cannot_listen(host):
     host.install()
     own = host.settings["listen.raft"]
@@ -72,6 +75,7 @@ def test_a_running_node_is_not_moved_to_an_address_on_which_it_cannot_listen(hos
             host.edit(address, own)
 
 
+@pytest.mark.slow
 def test_a_running_node_may_keep_its_port_and_return_to_it(host):
     host.install()
     own = host.settings["listen.raft"]
@@ -95,6 +99,7 @@ def test_a_refused_certificate_is_reported_with_the_names_of_the_files(tmp_path,
     assert ("ca.crt" in why, "/run/" in why) == (True, False), why
 
 
+@pytest.mark.slow
 def test_cluster_apply_is_not_advised_an_option_of_install(host):
     line = host.add_token()
     older = files_of(host.folder, 1)
@@ -147,6 +152,7 @@ def test_a_token_that_was_revoked_before_the_adoption_does_not_return(host, vers
     assert new.id in str(host.install()["changes"])
 
 
+@pytest.mark.slow
 def test_a_revocation_outlives_its_comment(host):
     file = host.directory / "tokens"
     oldest, line = file.read_text(), host.add_token()
@@ -174,6 +180,7 @@ def test_a_line_that_install_has_delivered_goes_with_its_deletion(host, is_on_ma
     assert line.id in host.install(code=5)["error"]
 
 
+@pytest.mark.slow
 def test_cluster_apply_keeps_a_line_that_install_has_delivered(host):
     older, line = host.folder.tokens_file.read_text(), host.add_token()
     host.install()
@@ -240,6 +247,7 @@ def test_a_line_goes_only_if_the_sent_file_shows_that_it_had_the_line(sent, stay
     assert bool(unknown_to(sent, "admin bob cert:client-bob.orders")) == stays
 
 
+@pytest.mark.slow
 def test_a_merged_file_with_a_line_and_its_revocation_is_refused(host):
     line = host.add_token()
     host.install()
@@ -247,6 +255,7 @@ def test_a_merged_file_with_a_line_and_its_revocation_is_refused(host):
     assert line.id in host.install(code=5)["error"]
 
 
+@pytest.mark.slow
 def test_an_earlier_authority_may_be_dropped(host):
     host.folder.make_authority(None, renew=True)
     host.folder.issue([wanted_node(1, []), wanted_client("admin")], renew=True)
@@ -255,6 +264,7 @@ def test_an_earlier_authority_may_be_dropped(host):
     assert "remove certificate" in str(host.install()["changes"])
 
 
+@pytest.mark.slow
 def test_a_line_may_be_appended_by_hand(host):
     host.install()
     append(host.directory / "tokens", "read ann cert:ann.example.com\n")
@@ -271,6 +281,7 @@ def test_a_stored_record_keeps_a_token_revoked(host, added):
     assert "ea26b4d6 of shop" in host.install(code=5)["error"]
 
 
+@pytest.mark.slow
 def test_edits_on_both_sides_are_merged_and_the_node_is_not_restarted(host):
     host.install()
     append(host.etc / "node.toml", "[raft]\nheartbeat_interval_ms = 20  # ours\n")
@@ -309,6 +320,7 @@ def test_settings_are_written_into_any_form_of_toml(text, wanted):
     assert parse_settings(with_settings(text, wanted)) == wanted
 
 
+@pytest.mark.slow
 def test_a_new_version_replaces_only_unedited_units(host):
     host.install()
     units = host.root / "etc/systemd/system"
@@ -318,6 +330,7 @@ def test_a_new_version_replaces_only_unedited_units(host):
     assert [(units / name).read_text().split()[-1] for name in (SERVICE, "raft-backup.timer")] == ["0.6.0", "ours"]
 
 
+@pytest.mark.slow
 def test_another_order_of_the_tokens_is_no_change(host):
     first, second = host.add_token(), host.add_token()
     host.install()
@@ -338,6 +351,7 @@ def test_a_drop_in_of_the_backup_unit_outlasts_an_upgrade_and_is_reported(host):
     assert (drop_in.read_text(), host.ask(dry_run=True).backup_drop_ins) == ("[Service]", ["restic.conf"])
 
 
+@pytest.mark.slow
 def test_a_token_in_the_directory_installs_its_timer(host):
     (host.directory / "doctor-fix.token").write_text("secret")
     assert "secret" not in str(host.install())

@@ -34,18 +34,21 @@ def disable(folder, **fields):
     return install(Request(disables=True, **usual | fields))
 
 
+@pytest.mark.slow
 def test_the_units_are_disabled_and_every_file_stays(host):
     before = host.files()
     assert disable(host.folder).timers.keys() == {"backups", "repairs"}
     assert (host.calls, host.files()) == (["disable", "disable", "stop", "disable"], before)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", [{"node": 2}, {"cluster": "stock"}, {"cluster_ids": ["b" * 32]}, {"dry_run": True}])
 def test_a_reused_host_and_a_dry_run_stop_nothing(host, fields):
     disable(host.folder, **fields)
     assert host.calls == []
 
 
+@pytest.mark.slow
 def test_a_node_without_data_is_known_by_its_ca(host, tmp_path):
     (host.data / "identity.json").unlink()
     disable(describe(tmp_path / "other")[0])
@@ -54,6 +57,7 @@ def test_a_node_without_data_is_known_by_its_ca(host, tmp_path):
     assert not host.is_running
 
 
+@pytest.mark.slow
 def test_an_unknown_service_is_neither_stopped_nor_taken_for_gone(host):
     for name in ("node.toml", "installed.json"):
         (host.etc / name).unlink()

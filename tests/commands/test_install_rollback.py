@@ -33,6 +33,7 @@ def switch(host):
     host.ask(switches=True)
 
 
+@pytest.mark.slow
 def test_a_setting_waits_for_the_restart_and_tls_does_not(host):
     append(host.directory / "node.toml", TUNING)
     host.edit("[tls]", "[tls]\naccept_expired = true")
@@ -45,6 +46,7 @@ def test_a_setting_waits_for_the_restart_and_tls_does_not(host):
     assert host.settings[NAME] == 2
 
 
+@pytest.mark.slow
 def test_a_withdrawn_setting_needs_no_restart(host):
     append(host.directory / "node.toml", TUNING)
     host.deliver()
@@ -68,6 +70,7 @@ def test_a_rollback_restores_settings_and_software_but_no_access(host):
     assert NAME in str(host.deliver().at_restart)
 
 
+@pytest.mark.slow
 def test_a_start_does_not_end_the_rollback_of_an_earlier_change(host):
     switch(host)
     host.systemctl("stop")
@@ -77,6 +80,7 @@ def test_a_start_does_not_end_the_rollback_of_an_earlier_change(host):
     assert (host.version, NAME in host.settings) == ("0.5.0", False)
 
 
+@pytest.mark.slow
 def test_a_rollback_ends_a_process_that_runs_with_an_earlier_change(host):
     switch(host)
     host.systemctl("start")
@@ -121,6 +125,7 @@ def test_software_that_has_opened_the_data_goes_only_if_the_previous_one_reads_i
     assert (host.version, bool(problems), NAME in host.settings) == (version, version == "0.6.0", False)
 
 
+@pytest.mark.slow
 def test_a_stopped_node_that_fails_with_a_setting_runs_without_it_and_names_its_error(host):
     host.systemctl("stop")
     append(host.directory / "node.toml", TUNING)
@@ -178,6 +183,7 @@ def test_a_directory_without_the_latest_data_is_refused(host, kind):
     assert str(host.data) in host.install(code=5)["error"]
 
 
+@pytest.mark.slow
 def test_a_stopped_node_moves_to_a_copy_of_its_data(host):
     host.systemctl("stop")
     target = shutil.copytree(host.data, point_at_other_disk(host))
@@ -186,6 +192,7 @@ def test_a_stopped_node_moves_to_a_copy_of_its_data(host):
     assert str(target) in (host.root / f"etc/systemd/system/{SERVICE}.d/data.conf").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_run", [False, True])
 def test_a_rollback_never_returns_to_outdated_data(host, has_run):
     host.systemctl("stop")
@@ -196,6 +203,7 @@ def test_a_rollback_never_returns_to_outdated_data(host, has_run):
     assert host.settings["data_dir"] == (str(target) if has_run else "data")
 
 
+@pytest.mark.slow
 def test_a_wrong_directory_on_the_machine_blocks_the_start_but_no_credential(host):
     file = host.etc / "node.toml"
     file.write_text(file.read_text().replace('"data"', f'"{host.root}/srv"'))

@@ -26,6 +26,7 @@ def host(tmp_path, monkeypatch, capsys):
     return host
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["0.5.1rc1", "0.5.0.post1", "0.4.0"])
 def test_an_earlier_version_is_named_and_gets_its_own_unit(host, version):
     host.use(version)
@@ -34,6 +35,7 @@ def test_an_earlier_version_is_named_and_gets_its_own_unit(host, version):
     assert (host.root / "etc/systemd/system" / SERVICE).read_text().endswith(f"# {version}\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inspected", [{"problems": [{"kind": "newer_format"}]}, {"problems": [DATABASE]}, None])
 @pytest.mark.parametrize("step", ["dry_run", "switches"])
 def test_a_version_that_cannot_read_the_data_is_refused(host, inspected, step):
@@ -44,6 +46,7 @@ def test_a_version_that_cannot_read_the_data_is_refused(host, inspected, step):
     assert host.version == "0.5.1"
 
 
+@pytest.mark.slow
 def test_damage_does_not_bar_the_way_back(host):
     host.use("0.4.0")
     host.inspected, host.damage = {"problems": [DATABASE]}, [DATABASE]
@@ -51,6 +54,7 @@ def test_damage_does_not_bar_the_way_back(host):
     assert host.version == "0.4.0"
 
 
+@pytest.mark.slow
 def test_broken_software_is_rebuilt_beside_the_running_node(host, monkeypatch):
     monkeypatch.setattr(software, "_build", lambda place, _request: shutil.copytree(host.environment, place))
     host.broken.add(host.environment)
@@ -59,6 +63,7 @@ def test_broken_software_is_rebuilt_beside_the_running_node(host, monkeypatch):
     assert (host.version, host.deliver(wheels=WHEELS).changes) == ("0.5.1-rebuilt", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wheels", [{}, WHEELS])
 def test_software_that_cannot_be_rebuilt_blocks_no_revocation(host, monkeypatch, wheels):
     def build(_place, _request):
@@ -75,6 +80,7 @@ def test_software_that_cannot_be_rebuilt_blocks_no_revocation(host, monkeypatch,
     assert (str(line) in (host.etc / "tokens").read_text(), host.settings["tls.refuse"]) == (False, [refused])
 
 
+@pytest.mark.slow
 def test_an_installation_ends_with_a_sync(host):
     assert host.last_command[0] == "sync"
     assert host.root / "etc/systemd/system" in host.last_command

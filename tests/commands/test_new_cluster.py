@@ -189,6 +189,7 @@ def test_a_damaged_log_is_taken_up_to_the_damage_unless_the_database_is_beyond_i
     assert (store.get(b"key6") is not None) == has_database
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "code", "message"),
     [
@@ -201,6 +202,7 @@ def test_a_plan_that_does_not_fit_changes_nothing(tmp_path, config, directory, c
     assert message in refused(tmp_path, capsys, [*write_plan(tmp_path, plan_for(directory, **changes)), *NAMED], code)
 
 
+@pytest.mark.slow
 def test_a_node_that_ran_since_its_report_is_refused(tmp_path, config, directory, capsys):
     plan = plan_for(directory)
     found_store(directory)[1].close()
@@ -267,6 +269,7 @@ def test_a_failed_handshake_is_a_sign_of_life(tmp_path, config, directory, monke
     )
 
 
+@pytest.mark.slow
 def test_a_backup_comes_through_a_pipe_and_may_replace_its_cluster(tmp_path, config, directory, monkeypatch):
     data = write_backup(tmp_path / "demo.raftbackup").read_bytes()
     monkeypatch.setattr(sys, "stdin", type("Stdin", (), {"buffer": io.BytesIO(data), "isatty": lambda _self: False})())
@@ -307,6 +310,7 @@ def test_the_state_of_another_program_is_refused(tmp_path, config, directory, ca
     assert "bank.Ledger" in message
 
 
+@pytest.mark.slow
 def test_a_backup_that_is_not_there_is_named(tmp_path, config, directory, capsys):
     message = refused(tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(tmp_path / "no"), *NAMED], 13)
     assert str(tmp_path / "no") in message
@@ -328,6 +332,7 @@ def members_at(**ports: int) -> Membership:
     return uniform([PeerId(node, Incarnation(f"{node:032x}")) for node in nodes], nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("members", "expected"),
     [

@@ -87,6 +87,7 @@ def test_a_further_machine_forwards_writes_like_the_others(tmp_path):
     assert load_node_config(further_machine(folder)).forward_writes
 
 
+@pytest.mark.slow
 def test_appended_tables_override_inherited_ones():
     rng = random.Random(1)
 

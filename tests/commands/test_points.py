@@ -112,6 +112,7 @@ def test_a_start_without_the_database_creates_none(copy_of):
     assert not (path / "sm").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "applied", "last"), ENDS)
 def test_export_backup_and_recovery_read_the_database(copy_of, tmp_path, name, applied, last):
     path = copy_of(name)

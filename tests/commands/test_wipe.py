@@ -43,6 +43,7 @@ def untouched(directory: Path, capsys, *arguments: str, code: int) -> str:
 # -- done ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_inspect_escapes_the_control_characters_of_a_reason(directory, capsys):
     assert main(["wipe", str(directory), *UNTIL, *NAMED, "--reason", "a\x1b[31m\nb\u202e"]) == 0
     capsys.readouterr()
@@ -63,6 +64,7 @@ def test_the_vote_is_kept_and_the_rest_retired(directory, capsys):
     assert "raftctl trigger allow-next-revert --to 1" in err
 
 
+@pytest.mark.slow
 def test_a_second_wipe_names_the_later_of_both_barriers_as_that_is_what_it_waits_for(directory, capsys):
     assert main(["wipe", str(directory), *UNTIL, *NAMED]) == 0
     capsys.readouterr()
@@ -75,6 +77,7 @@ def test_the_boot_counter_stays_as_it_is(directory):
     assert json.loads((directory / "identity.json").read_text())["identity"]["boot_count"] == 1
 
 
+@pytest.mark.slow
 def test_node_toml_names_directory_and_cluster(tmp_path, capsys):
     make_directory(tmp_path / "data")
     config = tmp_path / "node.toml"
@@ -95,12 +98,14 @@ def test_a_repeated_wipe_says_the_same_and_does_nothing(directory, capsys):
     assert len(list(directory.glob("retired-*"))) == 1
 
 
+@pytest.mark.slow
 def test_a_damaged_log_is_what_a_wipe_is_for(directory):
     damage(first_segment(directory), 600)
     assert main(["wipe", str(directory), *UNTIL, *NAMED]) == 0
     assert main(["inspect", str(directory)]) == 0
 
 
+@pytest.mark.slow
 def test_an_interrupted_wipe_is_finished_by_repeating_it(directory, capsys):
     wiping = open_dir(directory)
     retired = wiping.wipe(log_id(5, 60), "first")
@@ -139,6 +144,7 @@ def test_an_old_barrier_is_found_from_the_snapshot_alone_too(directory, capsys):
     assert "holds entry 5 of term 1" in message
 
 
+@pytest.mark.slow
 def test_the_entry_just_after_the_log_will_do(directory):
     assert main(["wipe", str(directory), "--recover-until", "T1-N1.10", *NAMED]) == 0
 
@@ -187,6 +193,7 @@ def test_in_a_script_the_cluster_has_to_be_named(named, directory, capsys, monke
     assert "--confirm must" in message
 
 
+@pytest.mark.slow
 def test_at_a_terminal_the_cluster_is_asked_for(directory, capsys, monkeypatch):
     answer(monkeypatch, "demon")
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, code=20)
@@ -230,6 +237,7 @@ def test_a_rehearsal_says_what_would_be_done_and_touches_nothing(directory, caps
     assert "its log ends with entry 9 of term 1" in out
 
 
+@pytest.mark.slow
 def test_a_rehearsal_refuses_what_the_wipe_would(directory, capsys):
     message = untouched(directory, capsys, "wipe", str(directory), "--recover-until", "T1-N1.9", "--dry-run", code=5)
     assert "node stopped" in message
@@ -240,6 +248,7 @@ def test_a_rehearsal_refuses_what_the_wipe_would(directory, capsys):
 # -- taken back ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_wipe_is_taken_back(directory, capsys):
     assert main(["wipe", str(directory), *UNTIL, *NAMED]) == 0
     retired = Path(capsys.readouterr().out.strip())
@@ -266,6 +275,7 @@ def test_what_is_no_retired_data_is_refused(directory, capsys):
     assert "with retired data" in message
 
 
+@pytest.mark.slow
 def test_a_wipe_and_its_undo_are_in_the_audit_log(directory, capsys, monkeypatch):
     monkeypatch.setenv("SUDO_USER", "ann")
     assert 0 == main(["wipe", str(directory), *UNTIL, *NAMED, "--reason", "a bad disk"])

@@ -314,6 +314,7 @@ def test_a_damaged_snapshot_changes_nothing(open_store, tmp_path):
     assert "building.db" not in {path.name for path in (tmp_path / "sm").iterdir()}
 
 
+@pytest.mark.slow
 def test_a_snapshot_begun_before_a_restore_shows_what_was_there(open_store):
     store = filled(open_store(), 40)
     chunks = store.snapshot()
@@ -630,6 +631,7 @@ def test_a_closed_store_still_knows_its_size_and_refuses_the_rest(open_store):
             call()
 
 
+@pytest.mark.slow
 def test_a_restore_syncs_the_database_in_small_steps(open_store):
     class Measuring(Files):
         def __init__(self) -> None:

@@ -128,6 +128,7 @@ def test_a_failed_sync_fails_the_point_and_the_store(stores):
             call()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beside_a_view", [False, True])
 def test_a_held_file_keeps_its_state_while_the_store_goes_on(stores, tmp_path, beside_a_view):
     log = stores("sm")
@@ -242,6 +243,7 @@ def sent(stores, tmp_path):
         return saved(held, held.size(), tmp_path / "sent"), log.store.last_applied, digest(log.store)
 
 
+@pytest.mark.slow
 def test_an_installed_file_is_the_state_and_its_digest_is_known(stores, sent):
     path, last, expected = sent
     log = stores("sm")

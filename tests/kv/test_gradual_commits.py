@@ -45,6 +45,7 @@ def steps(monkeypatch):
     return ends
 
 
+@pytest.mark.slow
 def test_a_large_commit_is_written_in_steps_before_its_checkpoint(store, steps, monkeypatch):
     database, at_checkpoint = store._writer.now.database, []
     checkpoint = database._checkpoint
@@ -61,6 +62,7 @@ def test_a_small_commit_takes_no_steps(store, steps):
     assert (steps, store.applied().index) == ([], 3)
 
 
+@pytest.mark.slow
 def test_a_writer_that_has_fallen_behind_takes_no_steps(store, steps, monkeypatch):
     store.apply(LARGE)
     monkeypatch.setattr(layer_writer, "SLOWING_BYTES", STEP_BYTES)
@@ -82,6 +84,7 @@ def test_a_slow_disk_leaves_the_rest_to_the_sync(tmp_path, steps, monkeypatch):
     assert len(steps) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
 def test_a_failed_step_counts_as_a_failed_sync(store, monkeypatch, number):
     def fail(_descriptor, _end):
@@ -95,6 +98,7 @@ def test_a_failed_step_counts_as_a_failed_sync(store, monkeypatch, number):
     assert store.applied().index < 1
 
 
+@pytest.mark.slow
 def test_the_pauses_do_not_count_as_a_hung_disk(store, tmp_path, monkeypatch):
     waited = []
 

@@ -226,6 +226,7 @@ def crashed_copy(store, target):
         return shutil.copytree(store._directory, target)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_rebuilt", [False, True])
 def test_the_write_ahead_log_of_another_node_is_refused(tmp_path, is_rebuilt):
     for name in ("ours", "theirs"):

@@ -47,6 +47,7 @@ def reads_of_check(path):
     return reads
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("uncached")
 @pytest.mark.parametrize("value_bytes", [1000, 4096])
 def test_most_pages_are_fetched_before_they_are_checked_and_none_twice(tmp_path, value_bytes):
@@ -62,6 +63,7 @@ def test_most_pages_are_fetched_before_they_are_checked_and_none_twice(tmp_path,
     assert len(fetched) == len(set(fetched))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("uncached")
 def test_a_fetched_page_is_still_verified(tmp_path):
     path = stored(tmp_path, 4096)
@@ -72,6 +74,7 @@ def test_a_fetched_page_is_still_verified(tmp_path):
         reads_of_check(path)
 
 
+@pytest.mark.slow
 def test_a_cached_database_of_large_values_is_checked_with_pauses_and_without_fetching(tmp_path, monkeypatch):
     path = stored(tmp_path, 1_000_000)
     pauses = []

@@ -35,6 +35,7 @@ def apply(store: MemoryStore, commands: list[bytes], first: int | None = None) -
     store.apply([make_entry(1, 1, index, EntryKind.NORMAL, data) for index, data in numbered])
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(COMMANDS | st.just(b"no command"), min_size=1, max_size=4), max_size=5))
 def test_the_changes_lead_to_the_state_and_the_listener_learns_their_keys(batches):
     store = store_with_window()

@@ -135,6 +135,7 @@ async def test_a_client_that_is_still_sending_reads_why_it_was_refused(endpoint)
         assert await reader.read() == b""
 
 
+@pytest.mark.slow
 async def test_a_client_that_keeps_sending_is_not_waited_for(endpoint, monkeypatch):
     monkeypatch.setattr(lingering, "LINGER_S", 0.0)
     async with endpoint.connect() as (reader, writer):

@@ -344,6 +344,7 @@ async def test_whatever_comes_is_answered_alike(two, method, target, version, he
 # --- time and the end -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_write_that_is_never_answered_ends_as_unknown(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "DEFAULT_WAIT_S", -1.0)
     endpoint.node.raft.write_answer = "never"
@@ -353,6 +354,7 @@ async def test_a_write_that_is_never_answered_ends_as_unknown(endpoint, monkeypa
     assert endpoint.node.raft.forgotten == [1]
 
 
+@pytest.mark.slow
 async def test_a_write_for_which_there_was_no_room_in_time_was_not_accepted(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "DEFAULT_WAIT_S", -1.0)
     raft = endpoint.node.raft
@@ -360,12 +362,14 @@ async def test_a_write_for_which_there_was_no_room_in_time_was_not_accepted(endp
     assert b'"code":"overloaded"' in await _replies(endpoint.port, PUT, 1, 0)
 
 
+@pytest.mark.slow
 async def test_an_unconfirmed_read_ends_with_its_timeout(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "DEFAULT_WAIT_S", -1.0)
     endpoint.node.raft.read_answer = "never"
     assert b'"code":"timed_out"' in await _replies(endpoint.port, GET, 1, 0)
 
 
+@pytest.mark.slow
 async def test_a_client_that_disconnects_is_forgotten(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "HALF_CLOSED_S", 0.0)
     raft = endpoint.node.raft
@@ -393,6 +397,7 @@ async def test_a_stopping_endpoint_answers_a_waiting_client(endpoint, node, monk
     assert b'"code":"%b"' % code in await waiting
 
 
+@pytest.mark.slow
 async def test_an_idle_connection_is_closed(endpoint, monkeypatch):
     async with endpoint.connect() as (reader, writer):
         writer.write(PUT)

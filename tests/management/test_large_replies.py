@@ -116,6 +116,7 @@ async def test_a_woken_poll_displaces_the_client_that_is_blocked_longest(context
         await clients["x"].reply()
 
 
+@pytest.mark.slow
 async def test_a_batch_that_exceeds_the_budget_arrives_whole(context, http, node):
     context.poll_replies.bytes_max = 1000
     node.raft.apply(encode_operations([Put(b"x", VALUE), Put(b"y", b""), Put(b"z", VALUE)]))
@@ -138,12 +139,14 @@ class TestReadsThatDiffer:
         await until(context.read_replies._queue.locked)
         assert [(await client.reply()).status for client in (first, second)] == [200, 200]
 
+    @pytest.mark.slow
     async def test_they_displace_a_client_that_has_stalled(self, http, first, monkeypatch, path):
         monkeypatch.setattr(large_replies, "STALLED_S", 0.01)
         assert (await http.get(path.format("b"))).status_code == 200
         with pytest.raises(asyncio.IncompleteReadError):
             await first.reply()
 
+    @pytest.mark.slow
     @pytest.mark.usefixtures("first")
     async def test_only_they_are_refused_without_room(self, http, node, monkeypatch, path):
         monkeypatch.setattr(large_replies, "ROOM_WITHIN_S", 0.01)
@@ -153,12 +156,14 @@ class TestReadsThatDiffer:
         for other in (path.format("small"), CHANGES):
             assert (await http.get(other)).status_code == 200
 
+    @pytest.mark.slow
     @pytest.mark.usefixtures("first")
     async def test_they_wait_no_longer_than_their_timeout(self, http, monkeypatch, path):
         monkeypatch.setattr(large_replies, "ROOM_WITHIN_S", 3600)
         monkeypatch.setattr("raft_engine.management.routes.kv._timeout_s", lambda _: 3600)  # that of the quorum
         assert (await http.get(path.format("b") + "&timeout=1ms")).json()["code"] == "overloaded"
 
+    @pytest.mark.slow
     @pytest.mark.usefixtures("first")
     async def test_a_short_one_passes_those_that_wait(self, context, stall, http, node, path):
         stall(path.format("b"))
@@ -315,6 +320,7 @@ async def test_a_half_closed_client_gets_its_whole_reply_however_late(context, s
     assert len(values_in((await client.reply()).body)) == 3
 
 
+@pytest.mark.slow
 async def test_pipelined_replies_keep_their_order(context, stall):
     earlier = get(CHANGES) + get("/v1/kv/a") + get(CHANGES).replace(b"GET", b"HEAD") + get("/livez") * 200
     reader = await stall(CHANGES, earlier).rest()
@@ -333,6 +339,7 @@ async def test_a_stop_puts_no_error_into_a_begun_reply(context, stall, endpoint,
     assert context.poll_replies.held_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("context")
 async def test_a_mounted_endpoint_sends_the_same_body(client, http):
     body = (await client.get(CHANGES)).content
@@ -373,6 +380,7 @@ async def test_only_a_stalled_client_gives_its_connection_to_a_new_one(context, 
     await until(lambda: bool(context.poll_replies.held_bytes) == bool(stalled_s))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("context")
 async def test_a_python_without_the_socket_option_s_name_sends_large_replies(http, monkeypatch):
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)

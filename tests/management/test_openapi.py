@@ -19,6 +19,7 @@ def operations():
     return [(path, method, operation) for path, item in description()["paths"].items() for method, operation in item.items()]
 
 
+@pytest.mark.slow
 async def test_it_is_served_as_json(client):
     reply = await client.get("/openapi.json")
     assert (reply.status_code, reply.headers["content-type"]) == (200, "application/json")

@@ -41,6 +41,7 @@ async def test_pipelined_requests_are_answered_in_order(endpoint):
     assert revisions == list(range(13, 63))
 
 
+@pytest.mark.slow
 async def test_a_port_that_is_taken_is_named_in_one_sentence(endpoint):
     with pytest.raises(TransportError) as refused:
         await ManagementServer(FakeNode()).start("127.0.0.1", endpoint.port)
@@ -175,6 +176,7 @@ async def test_the_check_of_timeouts_keeps_no_closed_connection_alive(monkeypatc
     assert is_freed
 
 
+@pytest.mark.slow
 async def test_a_connection_on_which_nothing_comes_is_closed(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "REQUEST_ARRIVES_WITHIN_S", 0.0)
     assert await endpoint.send(b"", half_close=False) == b""

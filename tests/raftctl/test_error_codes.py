@@ -29,6 +29,7 @@ def test_the_table_has_every_code_of_a_node() -> None:
     assert codes - set(TABLE) == set()
 
 
+@pytest.mark.slow
 def test_the_table_has_every_code_of_raftctl() -> None:
     codes = _codes_of_raftctl()
     assert codes >= {"usage", "reply_lost", "needs_operator"}

@@ -131,6 +131,7 @@ def test_an_earlier_snapshot_warns_of_a_counter_that_it_lacks(shop, recipes, is_
     assert warns == ("New._number begins again" in caplog.text)
 
 
+@pytest.mark.slow
 @new_attributes
 def test_a_prepared_rollback_works_beside_writes(edits):
     old, new = version(), version(*edits)

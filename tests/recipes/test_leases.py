@@ -64,6 +64,7 @@ def test_a_waiter_of_an_earlier_release_keeps_its_place_without_renewals(cluster
     assert ("earlier.1",) == shared.lock("job").inspect().waiting
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [True, False])
 def test_a_delay_and_a_lock_outlast_restarts_of_all_members(cluster, has_snapshot):
     shared = cluster.client(Shared)
@@ -207,6 +208,7 @@ async def test_a_waiter_renews_its_place():
         waiting.cancel()
 
 
+@pytest.mark.slow
 async def test_a_forgotten_lock_stays_held_and_is_reported(caplog):
     shared = in_memory(AsyncShared)
     async with shared.lock("returned", ttl_s=600):

@@ -75,6 +75,7 @@ def test_calls_are_plain_after_each_entry_of_an_upgrade():
     assert TRACKED == machine.raft_state.version
 
 
+@pytest.mark.slow
 def test_exact_calls_begin_when_all_members_ask_at_once():
     cluster = settle(of_version_3())
     for node, make in ((1, ASKING), (2, ASKING), (1, App), (3, ASKING), (1, ASKING)):
@@ -83,6 +84,7 @@ def test_exact_calls_begin_when_all_members_ask_at_once():
     assert not keeps_plain(cluster)
 
 
+@pytest.mark.slow
 def test_exact_calls_begin_when_the_member_that_does_not_ask_is_removed():
     cluster = settle(of_version_3())
     for node in (1, 2):

@@ -61,6 +61,7 @@ def objection_to(module, cluster, needs=None):
     return objection(state, removed_attributes(state, cluster.nodes), 2, needs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [[], UNANNOTATED, IN_A_DICT], ids=["annotated", "unannotated", "in a dict"])
 @pytest.mark.parametrize("enabled", [False, True])
 def test_a_flag_cannot_go_while_it_is_set_and_read(form, enabled):
@@ -85,6 +86,7 @@ def test_other_attributes_can_go(edits):
     assert "" == objection_to(version(), in_use(*edits)[0])
 
 
+@pytest.mark.slow
 def test_a_prepared_rollback_may_hide_a_flag_but_a_prepared_removal_may_not():
     cluster, app = in_use(*FEE)
     with pytest.raises(Rejected, match=r"never run.*has_fee.*retire-a-flag"):
@@ -93,6 +95,7 @@ def test_a_prepared_rollback_may_hide_a_flag_but_a_prepared_removal_may_not():
     assert "" == objection_to(version(), cluster)
 
 
+@pytest.mark.slow
 def test_an_attribute_that_affects_only_itself_goes_in_one_prepared_deploy():
     cluster, app = in_use(*RECENT)
     later = version(("#methods", REFUND))
@@ -105,6 +108,7 @@ def test_an_attribute_that_affects_only_itself_goes_in_one_prepared_deploy():
         assert cluster.nodes[1].charged == cluster.nodes[2].charged
 
 
+@pytest.mark.slow
 def test_a_quota_cannot_go_although_its_reader_also_changes_it():
     cluster, app = in_use(*QUOTA)
     later = version(("#methods", REFUND))
@@ -214,6 +218,7 @@ async def test_a_stricter_verdict_lets_a_node_restart_with_the_version_that_it_r
     await check_version(unaware, services.rafts[1])
 
 
+@pytest.mark.slow
 def test_both_causes_are_reported_until_they_end():
     cluster, app = in_use(*RECEIPTS)
 

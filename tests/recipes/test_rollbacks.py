@@ -248,6 +248,7 @@ def test_a_version_that_reads_a_retired_flag_is_refused(history, starting):
     assert "" == objection_to(starting, after(*history, is_set=False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("history", "starting"),
     [
@@ -265,22 +266,26 @@ def test_other_versions_may_start(history, starting):
     assert "" == objection_to(starting, after(*history))
 
 
+@pytest.mark.slow
 def test_a_member_whose_version_has_changed_meanwhile_does_not_object():
     assert "" == objection_to(FEE, after(FEE, UNUSED, RETIRED), running=version(*UNUSED).Served())
 
 
+@pytest.mark.slow
 def test_a_member_that_announces_the_same_version_during_the_question_does_not_object():
     cluster = after(FEE, UNUSED, RETIRED, FEE)
     needs = Needs(f"{cluster.nodes[2].raft_program()}/values")
     assert "" == returning.objection(cluster.nodes[1].raft_state, {"has_fee": "book"}, 2, needs)
 
 
+@pytest.mark.slow
 def test_a_rollback_that_has_begun_can_be_finished():
     cluster = after(FEE, UNUSED, RETIRED)
     deploy(cluster, version(*FEE).Served, [1])
     assert "" == objection_to(FEE, cluster)
 
 
+@pytest.mark.slow
 def test_a_rollback_past_a_retired_flag_cannot_be_prepared():
     cluster = after(FEE, UNUSED, RETIRED)
     flagged, unused = version(*FEE).Served, version(*UNUSED).Served
@@ -315,6 +320,7 @@ def test_one_run_of_the_check_tries_the_flag_both_ways(seed):
         check_upgrade(Stock, Sites, seed=seed, runs=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_set", "nodes"), [(False, 2), (True, 1)], ids=["the flag is off", "a single node"])
 def test_it_can_be_prepared_if_no_nodes_can_differ(is_set, nodes):
     cluster = after(FEE, UNUSED, RETIRED, is_set=is_set)

@@ -335,6 +335,7 @@ def test_data_that_an_older_version_put_beside_the_linked_file_is_used_and_repor
     assert alarm.hint == f'set data_dir = "{linked}/release/data/n1"'
 
 
+@pytest.mark.slow
 def test_data_in_both_places_is_for_the_operator_to_decide(linked):
     for name in ("release", "etc"):
         started(linked / name / "data" / "n1")

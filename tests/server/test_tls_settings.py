@@ -343,6 +343,7 @@ async def test_giving_up_the_switch_to_tls_ends_its_alarm(tmp_path):
     assert watch.alarms == ()
 
 
+@pytest.mark.slow
 async def test_a_stalled_file_raises_an_alarm_and_blocks_nothing(tmp_path, monkeypatch):
     cert, _ = Authority(tmp_path).node(1)
     watch = watch_of(tmp_path)

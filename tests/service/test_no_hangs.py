@@ -72,6 +72,7 @@ async def test_work_that_an_ending_loop_drops_or_cancels_raises_stopped():
     assert home.loop.is_closed()
 
 
+@pytest.mark.slow
 def test_several_threads_shut_down_while_others_call(tmp_path):
     raft = alone(tmp_path / "1")
     raft.write(b"1")
@@ -86,6 +87,7 @@ def test_several_threads_shut_down_while_others_call(tmp_path):
         assert {Stopped} == {type(reader.exception()) for reader in readers}
 
 
+@pytest.mark.slow
 def test_a_blocking_call_from_the_engine_is_refused(tmp_path):
     async def blocking(_engine) -> None:
         raft.write(b"1")

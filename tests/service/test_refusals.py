@@ -87,6 +87,7 @@ async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(star
             assert [401, 200] == [await ask("old"), await ask("new")]
 
 
+@pytest.mark.slow
 async def test_other_addresses_than_the_cluster_has_are_named(tmp_path, caplog):
     services = Services(tmp_path, 1)
     await services.start()

@@ -123,6 +123,7 @@ async def test_such_a_program_without_an_endpoint_has_it_in_its_log(tmp_path, ca
     assert "every process that reaches 192.0.2.1:7101 can read and change all data" in caplog.text
 
 
+@pytest.mark.slow
 def test_programs_without_asyncio_have_the_same_option(tmp_path):
     authority = Authority(tmp_path)
     authority.node(1, "raft")

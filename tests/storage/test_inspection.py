@@ -465,6 +465,7 @@ def test_damage_that_is_still_there_is_listed_once(noted):
     assert len(describe(noted)["problems"]) == 1
 
 
+@pytest.mark.slow
 def test_a_wipe_takes_the_note_along_and_its_undo_brings_it_back(noted):
     directory = open_dir(noted, open_stores=False)
     retired = directory.wipe(log_id(9, 1000), "damaged")

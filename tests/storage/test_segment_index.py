@@ -128,6 +128,7 @@ def test_with_or_without_indexes_the_state_is_the_same(tmp_path):
     log.close()
 
 
+@pytest.mark.slow
 def test_an_index_written_when_sealing_and_one_made_at_a_start_are_the_same_bytes(tmp_path):
     filled(tmp_path)
     written = [path.read_bytes() for path in indexes(tmp_path)]
@@ -167,6 +168,7 @@ def test_only_the_last_tables_that_were_read_stay_in_memory(tmp_path, monkeypatc
     log.close()
 
 
+@pytest.mark.slow
 def test_a_log_keeps_one_segment_open_however_many_there_are(tmp_path):
     filled(tmp_path)
     log = open_log(tmp_path)
@@ -179,6 +181,7 @@ def test_a_log_keeps_one_segment_open_however_many_there_are(tmp_path):
 # --- missing, damaged, stale ----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["magic", "version", "length", "checksum", "summary", "table", "end"])
 def test_a_damaged_index_is_made_again_from_the_records(at, tmp_path):
     entries = filled(tmp_path)

@@ -296,6 +296,7 @@ def test_damage_is_reported_although_the_disk_refuses_its_note(tmp_path, caplog)
     assert "cannot be recorded" in caplog.text
 
 
+@pytest.mark.slow
 def test_an_index_that_is_wrong_is_no_damage_to_remember(tmp_path):
     paths = filled(tmp_path)
     index_path(paths[1]).write_bytes(wrong_index(paths[1]))

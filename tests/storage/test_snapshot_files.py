@@ -217,6 +217,7 @@ def test_a_lost_snapshot_is_an_error_not_an_empty_state(snapshots, tmp_path):
         list(snapshots.open(meta))
 
 
+@pytest.mark.slow
 def test_random_pieces_in_random_order_end_in_the_same_bytes(tmp_path):
     source, target = tmp_path / "source", tmp_path / "target"
     source.mkdir()

@@ -36,6 +36,7 @@ def test_segments_are_begun_without_a_free_descriptor(tmp_path, prepare_ahead):
     assert len(SPARES) == COUNT
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_begun_without_a_free_descriptor(tmp_path):
     DataDir(tmp_path / "n1", "demo", NodeId(1)).close()
     store = DiskStore(tmp_path / "sm")
@@ -45,6 +46,7 @@ def test_a_snapshot_is_begun_without_a_free_descriptor(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 def test_what_was_given_up_is_taken_back_when_there_are_descriptors_again(tmp_path):
     spares = SpareDescriptors()
     spares.keep(3)
@@ -63,11 +65,13 @@ def test_what_was_given_up_is_taken_back_when_there_are_descriptors_again(tmp_pa
     os.close(spares._null)
 
 
+@pytest.mark.slow
 def test_without_spares_the_error_is_the_system_s(tmp_path):
     with none_left(), pytest.raises(OSError, match="Too many open files"):
         SpareDescriptors().open(tmp_path, os.O_RDONLY)
 
 
+@pytest.mark.slow
 def test_a_file_is_closed_although_its_descriptor_is_above_a_lowered_limit(tmp_path):
     system = mock.Mock(wraps=os)
     system.dup2.side_effect = OSError(errno.EBADF, "Bad file descriptor")

@@ -107,6 +107,7 @@ def test_what_passes_needs_no_explanation():
     assert explain(run, Schedule(1, 0.01), budget_s=1) is None
 
 
+@pytest.mark.slow
 def test_without_a_budget_the_very_schedule_is_explained():
     with pytest.raises(SimulationFailed) as failed:
         run(Schedule(1, 20.0), None)

@@ -75,6 +75,7 @@ def test_a_failure_seen_only_at_the_end_is_shortened_to_the_earliest_end(phase):
     assert (phase == HEALING) == found.schedule.heal
 
 
+@pytest.mark.slow
 def test_another_broken_promise_is_another_bug():
     class TwoBugs(Runs):
         def __call__(self, schedule, watch=None):

@@ -130,6 +130,7 @@ def test_a_message_larger_than_the_largest_frame_is_refused_by_the_sender(monkey
         WRITER.encode_append(append_request(), [make_entry(1, 1, 1, EntryKind.NORMAL, bytes(400))])
 
 
+@pytest.mark.slow
 @given(MESSAGES, st.data())
 def test_a_frame_cut_short_is_refused(message, data):
     frame = frame_of(message)
@@ -137,6 +138,7 @@ def test_a_frame_cut_short_is_refused(message, data):
         READER.decode(frame[: data.draw(st.integers(0, len(frame) - 1))])
 
 
+@pytest.mark.slow
 @given(MESSAGES, st.data())
 def test_one_flipped_bit_anywhere_is_noticed(message, data):
     frame = bytearray(frame_of(message))

@@ -54,6 +54,7 @@ def test_the_own_address_of_a_member_is_preferred(raftctl, balance):
     assert acted == [2]
 
 
+@pytest.mark.slow
 def test_a_node_that_is_never_met_is_unreachable(raftctl, balance):
     acted = balance(1, 3)
     assert "never node 2" in raftctl(LINE, code=4).err
@@ -105,6 +106,7 @@ def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raf
     assert {raftctl("status -o json").data["reachable"] for _ in range(12)} == {3}
 
 
+@pytest.mark.slow
 def test_init_does_not_take_the_node_that_a_balancer_chose_for_all(cluster, raftctl, behind):
     for status in cluster.nodes.values():
         status |= {"birth": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {}}

@@ -91,6 +91,7 @@ def test_doctor_suspects_the_mount_of_an_empty_node(cluster, raftctl):
     assert "mounted" in raftctl("doctor", code=10).out
 
 
+@pytest.mark.slow
 def test_raftctl_measures_for_an_older_leader(cluster, raftctl):
     make_leader_old(cluster)
     cluster.target(3).update(matching=log_id(99), lag=1)

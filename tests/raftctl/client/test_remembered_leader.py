@@ -58,6 +58,7 @@ def test_only_the_first_page_of_a_lease_read_is_refused(client, refusals):
     assert refusals == [1]
 
 
+@pytest.mark.slow
 def test_no_write_of_a_runbook_is_refused(cluster, raftctl, refusals):
     raftctl("rejoin-node 3 --yes --confirm demo")
     assert "/v1/kv/raftctl/lock" in cluster.paths

@@ -103,6 +103,7 @@ def test_the_list_has_no_hash(raftctl, tokens):
     ]
 
 
+@pytest.mark.slow
 def test_the_list_has_the_expiry_of_each_certificate_that_is_here(raftctl, here):
     raftctl("cluster new orders 127.0.0.1")
     raftctl("cert client admin --new-id --days 7")
@@ -179,6 +180,7 @@ def test_a_token_made_in_another_directory_points_to_the_option(raftctl, here):
     assert "create a token with --dir" in raftctl("token create write shop").err
 
 
+@pytest.mark.slow
 def test_revoking_ones_own_token_warns_although_the_certificate_is_unreadable(raftctl, tokens, here):
     raftctl("token create read other")
     raftctl("token create write shop --to mine")

@@ -111,6 +111,7 @@ def tls_of(authority, clients=ssl.CERT_OPTIONAL):
     return server_context(read_credentials(*authority.node(1), authority.file), clients=clients)
 
 
+@pytest.mark.slow
 async def test_conditions(kind, node_url):
     keys = kind(node_url)
     first = await do(keys.put, "k", "é", if_absent=True)

@@ -83,6 +83,7 @@ class CopyingCluster(RejoinCluster):
 CLUSTER = CopyingCluster
 
 
+@pytest.mark.slow
 def test_the_node_is_stopped_once_its_copy_is_ready_and_that_copy_counts_as_free_space(cluster, raftctl):
     assert "copy the leader's data" in raftctl(f"{LINE} --dry-run").out
     raftctl(LINE)
@@ -91,6 +92,7 @@ def test_the_node_is_stopped_once_its_copy_is_ready_and_that_copy_counts_as_free
     assert ("POST", 1, "/v1/digest/prepare", {"side": "source", "early_copy": True}) in cluster.mutations
 
 
+@pytest.mark.slow
 def test_the_copy_proves_the_data_although_the_node_has_taken_a_snapshot_since(cluster, raftctl):
     cluster.hooks.append(lambda _r: cluster.copy_at_stop and cluster.nodes[3].update(snapshot=log_id(90), purged=log_id(60)))
     raftctl(LINE)
@@ -174,12 +176,14 @@ def test_the_plan_promises_no_copy_without_the_space_for_it(cluster, raftctl):
     assert "copy the leader's data" not in raftctl(f"{LINE} --dry-run").out
 
 
+@pytest.mark.slow
 def test_the_plan_for_a_learner_says_that_it_stays_one(cluster, raftctl):
     cluster.voters, cluster.learners = [1, 2], [3]
     cluster.elect(1, cluster.nodes[1]["term"])
     assert "stays a learner" in raftctl(f"{LINE} --dry-run").out
 
 
+@pytest.mark.slow
 def test_a_proof_at_a_marker_entry_reads_the_disk(cluster, raftctl):
     cluster.nodes[1]["purged"] = None
     cluster.nodes[3].update(snapshot=None, purged=None)
@@ -257,6 +261,7 @@ def test_an_interrupted_run_discards_the_copy(cluster, raftctl):
     assert_as_before(cluster)
 
 
+@pytest.mark.slow
 def test_a_repeated_comparison_replaces_the_copy(cluster, raftctl):
     cluster.answers("/v1/digest", problem(404, "digest_not_available"), method="GET", node=1)
     raftctl(LINE)
@@ -264,6 +269,7 @@ def test_a_repeated_comparison_replaces_the_copy(cluster, raftctl):
     assert cluster.copy_at_stop == "ready"
 
 
+@pytest.mark.slow
 def test_damage_in_the_new_data_ends_the_run_as_a_mismatch(cluster, raftctl):
     def damaged(_request):
         cluster.nodes[3]["alarms"] = [{"code": "state_damaged"}]

@@ -187,6 +187,7 @@ def test_the_placeholder_node_in_upto_is_filled_for_each_node(cluster, raftctl, 
     assert [2, 3] == [cluster.nodes[node]["purged"]["index"] for node in (2, 3)]
 
 
+@pytest.mark.slow
 def test_parameters_fill_templates(cluster, raftctl, book, tmp_path: Path):
     code = "import sys; open(sys.argv[1], 'w').write(sys.argv[2])"
     path = book(
@@ -236,6 +237,7 @@ def test_a_command_gets_the_login_that_was_exported_for_etcdctl(cluster, raftctl
     raftctl(f"runbook run {path} --yes")
 
 
+@pytest.mark.slow
 def test_a_command_that_failed_with_nothing_to_undo_can_be_gone_on_with_or_given_up(cluster, raftctl, book, tmp_path: Path):
     path = book(f'[[steps]]\ndo = "command"\nrun = "ls {tmp_path}/there"')
     error = raftctl(f"runbook run {path} --yes -o json", code=9).error
@@ -254,12 +256,14 @@ def test_a_restart_of_all_takes_the_leader_last(cluster, raftctl, book):
     assert [2, 2, 2] == cluster.starts()
 
 
+@pytest.mark.slow
 def test_two_steps_restart_the_same_node_twice(cluster, raftctl, book):
     path = book('[[steps]]\ndo = "restart"\nnodes = [2]\n' * 2)
     raftctl(f"runbook run {path} --yes")
     assert [1, 3, 1] == cluster.starts()
 
 
+@pytest.mark.slow
 def test_a_resume_can_override_a_rule_of_a_trigger(cluster, raftctl, killer, book):
     path = book('[[steps]]\ndo = "transfer-leader"\nnodes = [2]\ntime-limit = "1s"')
     assert killer.kills(f"runbook run {path} --yes", "before trigger/transfer-leader")

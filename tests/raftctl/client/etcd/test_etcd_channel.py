@@ -77,6 +77,7 @@ def test_a_failure_in_the_middle_of_a_change_is_no_refusal(answer, code):
     assert error_of(lambda _method: answer, is_change=True).code == code
 
 
+@pytest.mark.slow
 def test_status_of_a_member_that_hangs_does_not_advise_status(raftctl):
     with socket.create_server(("127.0.0.1", 0)) as server:
         line = f"status --engine etcd -e 127.0.0.1:{server.getsockname()[1]} --request-timeout 200ms"

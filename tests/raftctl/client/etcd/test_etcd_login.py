@@ -179,6 +179,7 @@ def test_a_password_in_the_file_is_not_shown(raftctl, line):
     assert "plum" not in raftctl(line).out
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_any_stored_password_is_masked(password):
     assert masked_in_toml(tomlkit.dumps({"user": f"root:{password}"})) == 'user = "root:…"\n'

@@ -219,10 +219,12 @@ def test_slow_metrics_are_not_called_missing(is_slow, reason):
     assert f"Disks and elections were not checked: {reason}." in vitals_view(client.observe(), vitals, wide=False)
 
 
+@pytest.mark.slow
 def test_a_member_that_stays_one_entry_behind_is_stalled(clock):
     assert list(client_of(Replies({"m1": 90, "m2": 89, "m3": 90})).observe().absences) == [2]
 
 
+@pytest.mark.slow
 def test_no_member_is_defragmented_while_another_stores_nothing(clock):
     client = client_of(replies := Replies({"m1": 90, "m2": 90, "m3": 90}))
     replies.applied["m3"] = 89

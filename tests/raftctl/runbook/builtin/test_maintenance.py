@@ -117,6 +117,7 @@ def test_a_former_leader_is_stopped_when_those_whose_writes_it_took_are_answered
     assert [2, 3, 1] == raftctl(f"{RESTART} -o json").data["restarted"]
 
 
+@pytest.mark.slow
 def test_a_node_is_drained_when_those_whose_writes_it_took_are_answered(cluster, raftctl):
     taken_while_it_led(cluster, 12, applied=log_id(103))
     raftctl(DRAIN)

@@ -377,6 +377,7 @@ def test_unequal_digests_are_14_and_the_node_is_named(cluster, raftctl):
     assert "3" in raftctl(LINE, code=14).err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leaders", ["", "Orders/0123456789ab", "Orders/0123456789ab/snapshot"])
 def test_other_bytes_in_a_snapshot_neither_fail_nor_prove_a_rejoin(cluster, raftctl, leaders):
     for node, digest, program in ((1, "ab", leaders), (3, "cd", "Orders/0123456789ab/snapshot")):
@@ -618,6 +619,7 @@ def test_an_older_copy_is_not_advised_to_start_empty_without_a_quorum_to_admit_i
     assert "rejoin-node" not in hint
 
 
+@pytest.mark.slow
 def test_a_wiped_node_that_is_fenced_kept_its_vote_and_is_no_older_copy(cluster: RejoinCluster, raftctl, killer):
     killer.kills(LINE, "after node/start-raft")
     killer.again()

@@ -75,6 +75,7 @@ def test_a_node_is_started_only_by_a_confirmed_plan_whose_rules_hold(cluster, ra
     assert (3 in cluster.down, cluster.mutations) == (True, [])
 
 
+@pytest.mark.slow
 def test_a_person_types_the_name_of_the_cluster_once(cluster, raftctl, is_down, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("y\ndemo\n"))
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
@@ -98,6 +99,7 @@ def test_a_node_that_does_not_start_is_refused_with_a_way_forward(cluster, raftc
     assert "serve --stopped" in raftctl(f"{LINE} -o json", code=5).error["hint"]
 
 
+@pytest.mark.slow
 def test_a_node_whose_data_is_elsewhere_is_admitted_only_on_request(cluster, raftctl, clock):
     cluster.lose(3)
     cluster.nodes[3]["alarms"] = [{"code": "data_elsewhere", "detail": "/srv/data holds it", "node": 3}]

@@ -29,6 +29,7 @@ def failure(*words: str, host: str = "n1", limit_s: float = 300) -> CtlError:
     return caught.value
 
 
+@pytest.mark.slow
 def test_words_arrive_unchanged() -> None:
     draw = random.Random(1)
     words = ["".join(draw.choices(" '\"\\$`(){};&|*~#!-\né.%07c", k=draw.randrange(8))) for _ in range(300)]

@@ -99,6 +99,7 @@ def test_words_are_split_as_by_a_shell_but_no_shell_runs_them(cluster, client, s
     assert "output of stop" in messages
 
 
+@pytest.mark.slow
 def test_an_exit_status_other_than_0_is_a_failure_with_the_last_lines(client, site: Site):
     bad = f"{sys.executable} -c \"import sys; print('disk is gone'); sys.exit(7)\""
     with pytest.raises(CtlError, match="status 7: disk is gone") as caught:
@@ -111,6 +112,7 @@ def test_a_command_that_cannot_be_started_is_a_failure(client, site: Site):
         driver(client, site.entry(stop="/never/was")).stop()
 
 
+@pytest.mark.slow
 def test_a_command_that_takes_too_long_is_ended_with_its_children(client, site: Site):
     fifo = site.directory / "fifo"
     os.mkfifo(fifo)
