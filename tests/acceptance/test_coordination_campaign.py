@@ -23,5 +23,9 @@ def test_a_short_round_keeps_every_promise(tmp_path):
 def test_a_planted_bug_is_found(tmp_path, name):
     source = tree_with(BUGS[name], tmp_path / "source")
     steps = [Step(NEEDED_FAULT[name])] if name in NEEDED_FAULT else SHORT
-    found = (one for seed in SEEDS for one in violations(play(tmp_path / str(seed), seed, steps, source)))
-    assert any(one.startswith(f"{BUGS[name].by}: ") for one in found)
+    found = []
+    for seed in SEEDS:
+        found += violations(play(tmp_path / str(seed), seed, steps, source))
+        if any(one.startswith(f"{BUGS[name].by}: ") for one in found):
+            return
+    pytest.fail(f"{BUGS[name].by} has not found the bug; the other findings are {found}")

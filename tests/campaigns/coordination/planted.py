@@ -75,7 +75,7 @@ _BUGS = (
     Mutant(
         "waiter_insists_on_the_leader",
         "behind a balancer, a dead leader keeps a waiter from a free lock",
-        _insisting_on_the_leader('request.wait_s and request.path.startswith("/v1/kv/")'),
+        _insisting_on_the_leader('request.wait_s is not None and request.path.startswith("/v1/kv/")'),
         "free_locks_are_taken",
     ),
     Mutant(
