@@ -15,7 +15,14 @@ from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.preferred_leader import Preference
 from raftctl.checks.recovery_advice import no_leader, voters_up
-from raftctl.checks.trigger_rules import elect_rules, force_rules, how_to_elect, transfer_rules, why_catching_up
+from raftctl.checks.trigger_rules import (
+    elect_rules,
+    force_rules,
+    how_to_elect,
+    silent_leader_warning,
+    transfer_rules,
+    why_catching_up,
+)
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.quorum import candidates
@@ -126,12 +133,14 @@ def _campaign(session: Session, observed: Observation, node: int, *, pre_vote: b
 
     manner = "" if pre_vote else " without a pre-vote"
     rules = force_rules(observed, status) if is_forced else elect_rules(observed, node)
+    if not pre_vote:
+        rules += silent_leader_warning(observed)
     return Action(
         name="elect",
         what=_what(observed, node) + manner,
         node=node,
         requested=requests.Elect(pre_vote),
-        tier=_tier(observed, node, pre_vote=pre_vote),
+        tier=_tier(session, observed, node, pre_vote=pre_vote),
         has_work=not observed.leads(node),
         cluster=observed.cluster,
         send=send,
@@ -145,11 +154,12 @@ def _what(observed: Observation, node: int) -> str:
     return f"start an election on node {node} of cluster {observed.cluster}"
 
 
-def _tier(observed: Observation, node: int, *, pre_vote: bool) -> Tier:
+def _tier(session: Session, observed: Observation, node: int, *, pre_vote: bool) -> Tier:
     if observed.leads(node):
         return Tier.MILD
-    deposes_leader = observed.leader is not None and not pre_vote
-    return Tier.SEVERE if deposes_leader else Tier.MODERATE
+    # A silent leader may just have died. A script that replaces it with --yes alone is warned, but not refused.
+    has_leader = observed.leader is not None or (observed.silent_leader is not None and not session.flags.yes)
+    return Tier.SEVERE if has_leader and not pre_vote else Tier.MODERATE
 
 
 def _lacks_quorum(observed: Observation) -> bool:

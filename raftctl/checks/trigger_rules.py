@@ -200,6 +200,14 @@ def force_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
     return findings
 
 
+def silent_leader_warning(observed: Observation) -> list[Finding]:
+    """Warn that a campaign without a pre-vote may depose a leader that only raftctl cannot reach."""
+    if observed.silent_leader is None:
+        return []
+    measured = f"node {observed.silent_leader} does not answer, but still has a follower; if it runs, it will be deposed"
+    return [warning("one-leader", measured, "a leader that answers, or no leader")]
+
+
 def has_working_leader(observed: Observation) -> bool:
     """Return whether a leader answers writes, so that a lost campaign would do harm."""
     return observed.leader is not None and observed.quorum.takes_writes and not observed.has_stalled_leader

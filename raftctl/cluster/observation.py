@@ -271,7 +271,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return (self.leader.replication or {}) if self.leader is not None else {}
 
     @property
-    def _silent_leader(self) -> int | None:
+    def silent_leader(self) -> int | None:
         """The node that followers name as leader in the latest term, if that node does not answer.
 
         A follower forgets its leader after an election timeout. So the leader has just failed, or only the
@@ -285,11 +285,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @property
     def doubt_of_lost_leader(self) -> str:
         """Why a quorum may have a leader although no leader answers. The text is empty if nothing suggests a leader."""
-        if self.leader is not None or self._silent_leader is None:
+        if self.leader is not None or self.silent_leader is None:
             return ""
         if not self.quorum.reached or self.quorum.unknown:  # the quorum itself is in question, or the poll is incomplete
             return ""
-        return f"the others follow node {self._silent_leader}, which does not answer"
+        return f"the others follow node {self.silent_leader}, which does not answer"
 
     @property
     def doubt_of_lost_quorum(self) -> str:
@@ -298,10 +298,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return ""
         if self.is_etcd and self.leader is not None:  # etcd's leader resigns soon after it loses its quorum
             return f"node {self.leader.node_id} still leads, so writes may be possible"
-        if self._silent_leader is not None:
-            silence = self.absence(self._silent_leader)
+        if self.silent_leader is not None:
+            silence = self.absence(self.silent_leader)
             why = "cannot be polled" if silence is Absence.UNUSABLE else "does not answer"
-            return f"leader {self._silent_leader} {why} but still has a follower, so writes may be possible"
+            return f"leader {self.silent_leader} {why} but still has a follower, so writes may be possible"
         return ""
 
     @functools.cached_property

@@ -14,6 +14,7 @@ from pathlib import Path
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.metrics import ServerState
 from raftctl.actions.backup_file import BackupFile
+from tests.operator.network import network
 from tests.operator.world import NOTICED_S
 
 ANY = "any"
@@ -183,7 +184,13 @@ def _elect(world, command):
         promise.may |= _HANDS_OVER
     promise.is_sound = (is_forced or hands_over) and node in {ANY, *world.voters}
     promise.asks = "name" if command.is_quiet and (is_forced or hands_over) else ""
+    if promise.asks and command.has("--yes") and _misses_leader(world, command):
+        promise.asks = "yes"  # a script is only warned of a leader that may have died
     return promise
+
+
+def _misses_leader(world, command):
+    return command.reaches_only_balancer and world.machine(world.leader().me.node_id).address not in network.balanced
 
 
 @promises("heartbeat")

@@ -110,6 +110,20 @@ def test_an_election_says_what_becomes_of_the_leader(pre_vote, fate):
     assert mentions(steps(elect(poll(), pre_vote=pre_vote)), "node 2 campaigns", "node 1", fate)
 
 
+@pytest.mark.parametrize("hands_over", [True, False])
+@pytest.mark.parametrize(("yes", "tier"), [(False, Tier.SEVERE), (True, Tier.MODERATE)])
+def test_a_campaign_warns_of_a_leader_that_only_its_followers_reach(hands_over, yes, tier):
+    action = election.elect(session(yes=yes), poll({1: SILENT}), 2, pre_vote=False, hands_over=hands_over)
+    assert (action.tier, objections(action)) == (tier, {"one-leader": "warn"})
+    assert mentions(rule(action, "one-leader").measured, "node 1", "deposed")
+
+
+@pytest.mark.parametrize(("leader", "pre_vote"), [(1, True), (None, False)])
+def test_an_election_that_cannot_depose_a_silent_node_needs_no_name(leader, pre_vote):
+    action = elect(poll({1: SILENT}, leader=leader), pre_vote=pre_vote)
+    assert (action.tier, objections(action)) == (Tier.MODERATE, {})
+
+
 def test_an_election_without_a_leader_is_sent_without_a_condition():
     mine = session()
     election.elect(mine, poll(leader=None), 2, pre_vote=True).send()
