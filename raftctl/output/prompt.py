@@ -73,6 +73,7 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
     if not is_interactive(settings):
         message = f"confirmation is needed to {action}, and {_why_not_asked(settings, cluster, needs_name=needs_name)}"
         raise CtlError("confirmation_needed", message)
+    output.print_withheld_warnings()
     question = f"{action[:1].upper()}{action[1:]}?"
     if needs_name:
         if _answer(output, f"{question}\nType the name of the cluster ({printable(cluster)}) to continue:") != cluster:

@@ -386,8 +386,21 @@ class Output:
         With `always`, the warning is printed in every format, and also with `--quiet`.
         """
         self.warnings.append(printable(str(self.aim(Advice(*parts)))))
-        if always or (self.for_people and not self._settings.flags.quiet):
-            self._write_stderr(self._drawn_advice("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
+        if always or self._prints_warnings:
+            self._print_warning(Advice(*parts))
+
+    def print_withheld_warnings(self) -> None:
+        """Print the warnings so far, if the format or `--quiet` has kept them from a person who must now decide."""
+        if not self._prints_warnings:
+            for warning in self.warnings:
+                self._print_warning(Advice(warning))
+
+    @property
+    def _prints_warnings(self) -> bool:
+        return self.for_people and not self._settings.flags.quiet
+
+    def _print_warning(self, warning: Advice) -> None:
+        self._write_stderr(self._drawn_advice("warning: ", warning, sys.stderr, Tone.WARN))
 
     def note_second_try(self) -> None:
         """Print the second try, if there is one, after the result of a command. In JSON, it is part of the result."""

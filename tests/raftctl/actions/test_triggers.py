@@ -569,6 +569,15 @@ def types(monkeypatch):
     return answer
 
 
+@pytest.mark.parametrize("options", ["", "-o json", "--quiet"])
+def test_a_person_sees_each_warning_once_before_the_question(cluster, raftctl, types, options):
+    cluster.down[1] = httpx.ConnectError("refused")
+    types("y")
+    said = raftctl(f"trigger elect --node 2 --force {options}", code=None).err
+    before, question, _ = said.partition("Type the name")
+    assert (before.count("one-leader:"), bool(question), cluster.mutations) == (1, True, [])
+
+
 def test_force_hands_over_to_the_best_follower(cluster, raftctl):
     cluster.target(2).update(lag=3)
     raftctl("trigger elect --force --yes", code=2)
