@@ -187,6 +187,8 @@ class Node:
             base_url=self.url,
             headers=self.headers,
             timeout=httpx.Timeout(60, connect=20),
+            # Above the default of 20 connections, the pool may close one that it has just given to another thread.
+            limits=httpx.Limits(max_connections=100, max_keepalive_connections=100),
             trust_env=False,
             verify=tls or NO_AUTHORITIES,
         )

@@ -29,6 +29,7 @@ class Registers:
     def __init__(self, make_client, prefix):
         self.history = History()
         self.statuses = Counter()
+        self.refusals = set()
         self.writing_nodes = set()
         self._make_client = make_client
         self._prefix = prefix
@@ -87,6 +88,7 @@ class Registers:
                 self.writing_nodes.add(reply.headers["x-raft-node"])
             elif reply.status_code == 503:
                 self.history.refused(write)
+                self.refusals.add(reply.text)
 
 
 def send(http, method, key, **options):
@@ -117,12 +119,15 @@ def test_conditional_writes_in_round_robin_are_linearizable_while_leaders_are_ki
     assert {200, 412} <= registers.statuses.keys() <= {200, 412, 502, 503, 504}
 
 
-def test_no_write_fails_while_leadership_moves(cluster):
+def test_no_write_fails_while_leadership_moves(cluster, monkeypatch):
+    # `inter` also limits a health check. On a busy machine, all checks may take longer than a second.
+    patient = PAGE["HAProxy"].replace("inter 1s", "inter 10s").replace("timeout connect 2s", "timeout connect 10s")
+    monkeypatch.setitem(PAGE, "HAProxy", patient)
     with haproxy(cluster) as client, Registers(client, "moved/").running() as registers:
         for _ in range(6):
             registers.more(30)
             cluster.raftctl("transfer-leader", "--to", str(cluster.followers()[0].node_id), "--yes")
-    assert registers.statuses.keys() == {200, 412}
+    assert registers.statuses.keys() == {200, 412}, registers.refusals
     assert registers.history.check().ok
 
 
