@@ -146,6 +146,7 @@ class Session:
         self.output = Output(self.settings)
         self.output.reports_change = old_output.reports_change
         self.output.warnings = old_output.warnings
+        self.output.withheld_warnings = old_output.withheld_warnings
 
     @property
     def tls_files(self) -> Tls:

@@ -28,7 +28,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.quorum import candidates
 from raftctl.deadline import TRANSIENT_S
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.prompt import Tier
+from raftctl.output.prompt import Tier, is_interactive
 from raftctl.session import Session
 
 
@@ -121,6 +121,8 @@ def _campaign(session: Session, observed: Observation, node: int, *, pre_vote: b
     status = reachable_status(observed, node)
 
     def send() -> ActionReply:
+        if not pre_vote and observed.leader is None and is_interactive(session.settings):
+            _refuse_new_leader(observed, session.observe(), node)
         expect = expectation(status) if observed.leader is not None else None
         with _explaining_defeat(session, observed, node, is_forced=is_forced), explaining_blank(observed, status):
             return session.engine.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
@@ -150,6 +152,14 @@ def _campaign(session: Session, observed: Observation, node: int, *, pre_vote: b
     )
 
 
+def _refuse_new_leader(planned: Observation, now: Observation, node: int) -> None:
+    """Raise an error if a leader was elected while a person read a plan that does not mention it."""
+    leader = now.leader_id or now.silent_leader
+    if leader not in {None, node, planned.silent_leader}:
+        message = f"node {leader} has become the leader since the plan was made"
+        raise CtlError("precondition_failed", message, hint="repeat the command to replace it", unchanged=True)
+
+
 def _what(observed: Observation, node: int) -> str:
     return f"start an election on node {node} of cluster {observed.cluster}"
 
@@ -158,7 +168,7 @@ def _tier(session: Session, observed: Observation, node: int, *, pre_vote: bool)
     if observed.leads(node):
         return Tier.MILD
     # A silent leader may just have died. A script that replaces it with --yes alone is warned, but not refused.
-    has_leader = observed.leader is not None or (observed.silent_leader is not None and not session.flags.yes)
+    has_leader = observed.leader is not None or (observed.silent_leader is not None and is_interactive(session.settings))
     return Tier.SEVERE if has_leader and not pre_vote else Tier.MODERATE
 
 

@@ -97,6 +97,7 @@ def _watch(session: Session, every_s: float, limit_s: float) -> None:
 def _show_status(session: Session, observed: Observation) -> None:
     output = session.output
     output.warnings.clear()
+    output.withheld_warnings.clear()
     for warning in cluster.cluster_warnings(observed):
         output.warn(warning)
     run = current_run(session, observed)

@@ -68,6 +68,7 @@ class Output:
         self.settings_for_advice = settings
         """The settings of the cluster that advice is about. A run may belong to another context than the command."""
         self.warnings: list[str] = []
+        self.withheld_warnings: list[Advice] = []
         self.acted = False
         """Whether a change was sent. If so, the exit code must report the change's outcome, whatever happens
         to the output.
@@ -386,18 +387,16 @@ class Output:
         With `always`, the warning is printed in every format, and also with `--quiet`.
         """
         self.warnings.append(printable(str(self.aim(Advice(*parts)))))
-        if always or self._prints_warnings:
+        if always or (self.for_people and not self._settings.flags.quiet):
             self._print_warning(Advice(*parts))
+        else:
+            self.withheld_warnings.append(Advice(*parts))
 
     def print_withheld_warnings(self) -> None:
         """Print the warnings so far, if the format or `--quiet` has kept them from a person who must now decide."""
-        if not self._prints_warnings:
-            for warning in self.warnings:
-                self._print_warning(Advice(warning))
-
-    @property
-    def _prints_warnings(self) -> bool:
-        return self.for_people and not self._settings.flags.quiet
+        for warning in self.withheld_warnings:
+            self._print_warning(warning)
+        self.withheld_warnings.clear()
 
     def _print_warning(self, warning: Advice) -> None:
         self._write_stderr(self._drawn_advice("warning: ", warning, sys.stderr, Tone.WARN))

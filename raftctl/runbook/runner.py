@@ -41,7 +41,7 @@ from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.prompt import Tier
+from raftctl.output.prompt import Tier, is_interactive
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import AS_REQUESTED, Plan, Run, Runbook
 from raftctl.runbook.journal import (
@@ -900,6 +900,8 @@ def _approve_rest(run: Run, file: RunFile, observed: Observation, *, goes_back: 
     announce_plan(session, plan)
     _check_rest(run, plan)
     if needs_confirmation:
+        if is_interactive(session.settings):
+            warn_of(session, plan.findings)
         session.confirm(plan.tier, plan.what, plan.cluster)
     if not goes_back:
         _try_tools(run)

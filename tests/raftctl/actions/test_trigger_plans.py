@@ -75,7 +75,10 @@ def session(**flags: bool) -> SimpleNamespace:
     client = mock.Mock()
     client.purge_log.return_value = ActionReply(action="purge_log", node=1)
     deadline = SimpleNamespace(server_wait_s=lambda most_s: most_s)
-    return SimpleNamespace(flags=Flags(**flags), explains=True, deadline=deadline, client=client, engine=client)
+    settings = SimpleNamespace(flags=Flags(**flags), may_ask=False)
+    return SimpleNamespace(
+        flags=settings.flags, settings=settings, explains=True, deadline=deadline, client=client, engine=client
+    )
 
 
 def steps(action: Action) -> str:
@@ -111,10 +114,10 @@ def test_an_election_says_what_becomes_of_the_leader(pre_vote, fate):
 
 
 @pytest.mark.parametrize("hands_over", [True, False])
-@pytest.mark.parametrize(("yes", "tier"), [(False, Tier.SEVERE), (True, Tier.MODERATE)])
-def test_a_campaign_warns_of_a_leader_that_only_its_followers_reach(hands_over, yes, tier):
+@pytest.mark.parametrize("yes", [True, False])
+def test_a_script_is_warned_of_a_leader_that_only_its_followers_reach(hands_over, yes):
     action = election.elect(session(yes=yes), poll({1: SILENT}), 2, pre_vote=False, hands_over=hands_over)
-    assert (action.tier, objections(action)) == (tier, {"one-leader": "warn"})
+    assert (action.tier, objections(action)) == (Tier.MODERATE, {"one-leader": "warn"})
     assert mentions(rule(action, "one-leader").measured, "node 1", "deposed")
 
 

@@ -578,6 +578,21 @@ def test_a_person_sees_each_warning_once_before_the_question(cluster, raftctl, t
     assert (before.count("one-leader:"), bool(question), cluster.mutations) == (1, True, [])
 
 
+def test_a_plain_yes_does_not_depose_a_leader_that_was_elected_during_the_question(cluster, raftctl, types, monkeypatch):
+    cluster.lead(None)
+    types("y")
+    monkeypatch.setattr("sys.stdin.readline", lambda: cluster.lead(1, term=3) or "y\n")
+    assert "node 1 has become the leader" in raftctl("trigger elect --node 2 --force", code=6).err
+    assert cluster.mutations == []
+
+
+@pytest.mark.parametrize("options", ["-o json", "--quiet"])
+def test_a_person_sees_the_plan_of_a_runbook_before_the_question(cluster, raftctl, types, options):
+    types("n")
+    before, question, _ = raftctl(f"drain 2 {options}", code=None).err.partition("[y/N]")
+    assert ("Plan: drain" in before, bool(question)) == (True, True)
+
+
 def test_force_hands_over_to_the_best_follower(cluster, raftctl):
     cluster.target(2).update(lag=3)
     raftctl("trigger elect --force --yes", code=2)
