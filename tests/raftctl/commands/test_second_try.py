@@ -284,12 +284,16 @@ def test_every_command_that_changes_something_has_a_second_try_or_never_asks():
     assert {row.function for row in COMMANDS.values() if row.changes} - asking == silent
 
 
+ONLY_CAUTION = {"actions/election.py", "commands/runs.py", "runbook/plans.py", "runbook/runner.py"}
+"""These modules show a person more, or check more. They offer no action that a script would lack."""
+
+
 @pytest.mark.parametrize(
     ("use", "modules"),
     [
         (r'CtlError\(\s*"confirmation_needed"', {"output/prompt.py"}),
         (r"(?<![.\w])confirm\(self.settings|prompt import .*\bconfirm\b|prompt\.confirm", {"session.py"}),
-        (r"is_interactive\(", {"output/prompt.py", "commands/trigger.py", "runbook/rejoin_choice.py"}),
+        (r"is_interactive\(", {"output/prompt.py", "commands/trigger.py", "runbook/rejoin_choice.py", *ONLY_CAUTION}),
     ],
 )
 def test_no_other_module_asks_or_treats_a_person_differently(use, modules):
