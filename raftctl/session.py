@@ -41,8 +41,8 @@ from raftctl.credentials.renewal import FOLDER, how_to_renew, in_folder
 from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import second_try
-from raftctl.output.prompt import Tier, check_name, confirm, missing_options
-from raftctl.output.render import Output
+from raftctl.output.prompt import Tier, check_name, confirm, is_interactive, missing_options
+from raftctl.output.render import Output, Part
 from raftctl.text import expiry, node_list, printable
 
 if TYPE_CHECKING:
@@ -536,6 +536,13 @@ class Session:
             CtlError: `--confirm` names another cluster.
         """
         check_name(self.settings, cluster)
+
+    def announce(self, tier: Tier, part: Part) -> None:
+        """Print a part of a plan as a note. A person who will be asked sees it in every format, and with `--quiet`."""
+        if tier is not Tier.MILD and is_interactive(self.settings):
+            self.output.say(part)
+        else:
+            self.output.note(part)
 
     def confirm(self, tier: Tier, question: str, cluster: str) -> None:
         """Return if the action is confirmed.

@@ -21,7 +21,7 @@ from raftctl.config.reading import STANDARD_INPUT
 from raftctl.config.writable import check_writable
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, os_errors_as
-from raftctl.output.prompt import Tier, is_interactive
+from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.runbook import runner
@@ -260,11 +260,11 @@ def _confirm_foreign(session: Session, copy: RunFile) -> None:
     session.output.settings_for_advice = _session_of_run(session, copy).settings
     began = copy.began
     what = f"{began.command} on cluster {began.cluster}"
-    show = session.output.say if is_interactive(session.settings) else session.output.note
-    show(printable(f"{copy.run_id} was started on another machine: {what}, by {began.operator}"))
+    tier = Tier.MODERATE
+    session.announce(tier, printable(f"{copy.run_id} was started on another machine: {what}, by {began.operator}"))
     for command in _commands_in(copy):
-        show(f"  the runbook runs: {printable(command)}")
-    session.confirm(Tier.MODERATE, printable(f"continue {copy.run_id}, {what}"), began.cluster)
+        session.announce(tier, f"  the runbook runs: {printable(command)}")
+    session.confirm(tier, printable(f"continue {copy.run_id}, {what}"), began.cluster)
 
 
 def _commands_in(run: RunFile) -> list[str]:

@@ -10,7 +10,7 @@ from raftctl.actions.perform import print_plans, show_rules
 from raftctl.checks.findings import Finding
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
-from raftctl.output.prompt import Tier, is_interactive
+from raftctl.output.prompt import Tier
 from raftctl.output.tables import Tone
 from raftctl.runbook.framework import Plan, Rules, Run, Runbook, Step
 from raftctl.session import Session
@@ -122,12 +122,12 @@ def _notes(why_final: str, *, undo: bool) -> list[str]:
 
 def announce_plan(session: Session, plan: Plan) -> None:
     """Print the plan on stderr; stdout gets the receipt."""
-    output = session.output
-    show = output.say if plan.tier is not Tier.MILD and is_interactive(session.settings) else output.note
-    show(output.tone(f"Plan: {plan.what}", Tone.STRONG))
-    if session.flags.verbose or not any(item.verdict.refuses for item in plan.findings):
+    is_refused = any(item.verdict.refuses for item in plan.findings)
+    tier = Tier.MILD if is_refused else plan.tier  # no question follows a refusal
+    session.announce(tier, session.output.tone(f"Plan: {plan.what}", Tone.STRONG))
+    if session.flags.verbose or not is_refused:
         for line in plan.lines:
-            show(line)
+            session.announce(tier, line)
     show_rules(session, plan.findings)
 
 

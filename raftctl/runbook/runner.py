@@ -895,7 +895,8 @@ def _approve_rest(run: Run, file: RunFile, observed: Observation, *, goes_back: 
         CtlError: The caller lacks the role or does not confirm, a rule fails, or a tool does not work.
     """
     session = run.session
-    plan = rest_of(run, _what(run.runbook, file, undo=goes_back), _tier(file), undo=goes_back)
+    tier = _tier(file) if needs_confirmation else Tier.MILD
+    plan = rest_of(run, _what(run.runbook, file, undo=goes_back), tier, undo=goes_back)
     _check_role(session, run.runbook, observed, plan.what)
     announce_plan(session, plan)
     _check_rest(run, plan)

@@ -284,7 +284,7 @@ def test_every_command_that_changes_something_has_a_second_try_or_never_asks():
     assert {row.function for row in COMMANDS.values() if row.changes} - asking == silent
 
 
-ONLY_CAUTION = {"actions/election.py", "commands/runs.py", "runbook/plans.py", "runbook/runner.py"}
+ONLY_CAUTION = {"actions/election.py", "runbook/runner.py", "session.py"}
 """These modules show a person more, or check more. They offer no action that a script would lack."""
 
 

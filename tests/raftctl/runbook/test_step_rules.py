@@ -62,6 +62,33 @@ def test_a_resumed_rejoin_waits_while_the_quorum_needs_its_node(cluster, killer,
     assert (cluster.state_of(3), cluster.wipes) == (WELL, 1)
 
 
+@pytest.mark.parametrize("options", ["", "-o json", "--quiet"])
+def test_a_repeated_command_warns_of_the_remaining_steps_before_the_question(cluster, killer, screen, options):
+    assert killer.kills(REJOIN, "before node/wipe")
+    cluster.lose(2)
+    killer.again()
+    _, shown = screen(f"rejoin-node 3 {options}")
+    before, question, _ = shown.partition("Type the name of the cluster")
+    assert "Plan: resume rejoin-node" in before
+    assert (before.count("warning: no-other-recovering"), bool(question), the_run().outcome) == (1, True, "unfinished")
+
+
+@pytest.mark.parametrize("verb", ["resume", "abort"])
+@pytest.mark.parametrize(("options", "is_shown"), [("", True), ("-o json", False), ("--quiet", False)])
+def test_a_plan_without_a_question_can_be_silenced(cluster, killer, screen, verb, options, is_shown):
+    assert killer.kills(REJOIN, "before node/wipe")
+    killer.again()
+    code, shown = screen(f"runs {verb} {the_run().run_id} {options}")
+    assert (code, "Plan:" in shown) == (0, is_shown)
+
+
+@pytest.mark.parametrize(("options", "is_shown"), [("", True), ("-o json", False), ("--quiet", False)])
+def test_a_refused_plan_can_be_silenced(cluster, screen, options, is_shown):
+    dies(cluster, 2)
+    code, shown = screen(f"rejoin-node 3 {options}")
+    assert (code, "Plan:" in shown) == (5, is_shown)
+
+
 def test_an_undo_does_not_stop_a_node_that_was_never_wiped(cluster, killer):
     assert killer.kills(REJOIN, "before node/wipe")
     cluster._start_raft(3, {})

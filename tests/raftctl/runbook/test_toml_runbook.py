@@ -264,6 +264,19 @@ def test_two_steps_restart_the_same_node_twice(cluster, raftctl, book):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "-o json", "--quiet"])
+def test_an_imported_run_shows_its_commands_before_the_question(cluster, raftctl, screen, book, tmp_path, options):
+    path = book('[[steps]]\ndo = "command"\nrun = "false --on-purpose"')
+    raftctl(f"runbook run {path} --yes --confirm demo", code=9)
+    [run] = read_runs()
+    copy = run.path.rename(tmp_path / "copy.jsonl")
+    _, shown = screen(f"runs resume {copy} {options}")
+    before, question, _ = shown.partition("[y/N]")
+    assert "the runbook runs: false --on-purpose" in before
+    assert (bool(question), list(read_runs())) == (True, [])
+
+
+@pytest.mark.slow
 def test_a_resume_can_override_a_rule_of_a_trigger(cluster, raftctl, killer, book):
     path = book('[[steps]]\ndo = "transfer-leader"\nnodes = [2]\ntime-limit = "1s"')
     assert killer.kills(f"runbook run {path} --yes", "before trigger/transfer-leader")
