@@ -37,6 +37,7 @@ from raftctl.runbook.journal import (
     write_durably,
 )
 from raftctl.runbook.outcome import reporting
+from raftctl.runbook.plans import sentences, steps_left
 from raftctl.runbook.receipt import check_receipt
 from raftctl.runbook.registry import runbook_of
 from raftctl.session import Session
@@ -216,7 +217,7 @@ def _show_export_plan(session: Session, journal: RunFile, size: int, to: Path | 
 
 def _resume_or_abort(session: Session, run: str, *, undo: bool) -> None:
     with reporting(session):
-        journal = _find_or_import_journal(session, run)
+        journal = _find_or_import_journal(session, run, undo=undo)
     run_session = _session_of_run(session, journal)
     session.output.settings_for_advice = run_session.settings
     # Only a session that was opened for this run is closed here.
@@ -230,7 +231,7 @@ def _resume_or_abort(session: Session, run: str, *, undo: bool) -> None:
         session.exit_code = run_session.exit_code
 
 
-def _find_or_import_journal(session: Session, run: str) -> RunFile:
+def _find_or_import_journal(session: Session, run: str, *, undo: bool) -> RunFile:
     """Return the journal that `RUN|FILE` names. A file is imported after confirmation, but only read in a dry run."""
     is_file = "/" in run or run.endswith(".jsonl")
     if not is_file:
@@ -238,7 +239,7 @@ def _find_or_import_journal(session: Session, run: str) -> RunFile:
     path = path_of(run, "RUN", code="usage")
     if session.flags.dry_run:
         return read_copy(path)
-    run_id = import_journal(path, lambda copy: _confirm_foreign(session, copy))
+    run_id = import_journal(path, lambda copy: _confirm_foreign(session, copy, undo=undo))
     return find_run(run_id)
 
 
@@ -249,10 +250,10 @@ def _rehearse(session: Session, journal: RunFile, *, undo: bool) -> None:
         runner.rehearse(session, journal, undo=undo)
 
 
-def _confirm_foreign(session: Session, copy: RunFile) -> None:
-    """Show the operator of an imported run and the commands in its journal, and ask for confirmation.
+def _confirm_foreign(session: Session, copy: RunFile, *, undo: bool) -> None:
+    """Show the operator, the remaining steps and the commands of an imported run, and ask for confirmation.
 
-    A valid journal proves nothing about its author.
+    A valid journal proves nothing about its author, so nothing is sent to check its rules before it is confirmed.
 
     Raises:
         CtlError: `declined` if the operator says no; `confirmation_needed` if the operator cannot be asked.
@@ -262,9 +263,25 @@ def _confirm_foreign(session: Session, copy: RunFile) -> None:
     what = f"{began.command} on cluster {began.cluster}"
     tier = Tier.MODERATE
     session.announce(tier, printable(f"{copy.run_id} was started on another machine: {what}, by {began.operator}"))
+    goes_back = undo or copy.progress.undoing
+    for number, step in enumerate(_steps_left_in(copy, undo=goes_back), 1):
+        session.announce(tier, Labelled(f"  {number}. ", step))
     for command in _commands_in(copy):
         session.announce(tier, f"  the runbook runs: {printable(command)}")
-    session.confirm(tier, printable(f"continue {copy.run_id}, {what}"), began.cluster)
+    verb = "roll back" if goes_back else "continue"
+    session.confirm(tier, printable(f"{verb} {copy.run_id}, {what}"), began.cluster)
+
+
+def _steps_left_in(run: RunFile, *, undo: bool) -> list[str]:
+    if run.outcome not in RESUMABLE:
+        return []
+    progress = run.progress
+    try:
+        runbook = runbook_of(run.began)
+        runbook.load_state(progress.facts)
+        return sentences(steps_left(runbook, progress, undo=undo), undo=undo)
+    except CtlError:  # such a run is refused before its first step
+        return []
 
 
 def _commands_in(run: RunFile) -> list[str]:

@@ -231,6 +231,10 @@ class Runbook(abc.ABC):
         """Whether a node must answer. If not, the cluster's id may be unknown, so its name identifies the cluster."""
         return not self.replaces_cluster
 
+    def load_state(self, facts: Facts) -> None:
+        """Set `state` from the facts of a journal or a lock. The steps may depend on it."""
+        self.state = state_of(facts, get_type_hints(type(self))["state"])
+
     def takes_lock(self, facts: Facts, observed: Observation) -> bool:  # noqa: ARG002 (overrides need them)
         """Return whether a run with this state takes the cluster's lock."""
         return not self.replaces_cluster
@@ -400,9 +404,8 @@ class Run:
         """The nodes whose data this process has accepted as the source of a rebuild."""
         self.copied_upto: int | None = None
         """The last entry of the early copy that this process has seen completed."""
-        state_type: type[State] = get_type_hints(type(runbook))["state"]
-        self.state = state_of(progress.facts, state_type)
-        runbook.state = self.state
+        runbook.load_state(progress.facts)
+        self.state = runbook.state
         self._saved_facts = facts_of(runbook.state)
         """The state as the journal has it, from which `_unsaved_facts` tells the changes."""
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.actions.perform import print_plans, show_rules
 from raftctl.checks.findings import Finding
 from raftctl.cluster.observation import Observation
@@ -17,10 +18,9 @@ from raftctl.session import Session
 from raftctl.text import printable
 
 
-def steps_left(run: Run, *, undo: bool) -> list[Step]:
+def steps_left(runbook: Runbook, progress: RunProgress, *, undo: bool) -> list[Step]:
     """Return the steps that a run has yet to do, or to undo, in that order."""
-    steps = run.runbook.steps()
-    progress = run.progress
+    steps = runbook.steps()
     if undo:
         return [step for step in reversed(steps) if step.name in progress.begun and step.undo is not None]
     return [step for step in steps if step.name not in progress.done]
@@ -57,7 +57,7 @@ def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
     Only the rules of the next step refuse the plan, so that the run can be resumed once those rules hold. The
     rules of later steps are only warnings, as they may hold when their step begins.
     """
-    steps = steps_left(run, undo=undo)
+    steps = steps_left(run.runbook, run.progress, undo=undo)
     observed = run.client.observe()
     findings = _findings_to_undo(run, observed, steps) if undo else _findings_to_resume(run, observed, steps)
     why_final = run.runbook.why_final(run)

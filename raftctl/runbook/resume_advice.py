@@ -32,7 +32,7 @@ def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice
     resume, *abort = file.next_commands
     try:
         run = Run(session, runbook_of(file.began), file.progress, file.began.overrides, run_id=file.run_id)
-        steps = steps_left(run, undo=run.progress.undoing)
+        steps = steps_left(run.runbook, run.progress, undo=run.progress.undoing)
         failed = _refusals(run, observed, steps[0]) if steps else []
     except CtlError:
         return either("", file.next_commands)

@@ -663,7 +663,7 @@ def _broken_tools(run: Run) -> list[Finding]:
     if run.progress.undoing:
         return []
     errors = []
-    for step in steps_left(run, undo=False):
+    for step in steps_left(run.runbook, run.progress, undo=False):
         try:
             with run.session.deadline.paused():
                 step.try_tools(run)
@@ -777,7 +777,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     _check_steps(run, file)
 
     # The journal alone tells the remaining steps, so they are shown even if the cluster does not answer.
-    remaining = steps_left(run, undo=goes_back)
+    remaining = steps_left(run.runbook, run.progress, undo=goes_back)
     unchecked_plan = msgspec.structs.replace(empty_plan, steps=sentences(remaining, undo=goes_back))
     with _showing_if_unreachable(run, file, unchecked_plan):
         observed = _poll_cluster_of_run(session, runbook, file)

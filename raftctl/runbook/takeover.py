@@ -44,7 +44,7 @@ from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import ignoring
 from raftctl.output.prompt import Tier
-from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Plan, Runbook, Step
 from raftctl.runbook.journal import RunFile, has_journal
 from raftctl.runbook.lock import StoredLock, visible_lock
 from raftctl.runbook.plans import sentences, steps_left
@@ -226,7 +226,8 @@ def _finishing_plan(
     progress = earlier.progress
     stage = earlier.stage
     kept = _findings_that_still_apply(fresh, dropped={lock_finding.rule, *_rules_broken_by(earlier, runbook, observed)})
-    remaining = steps_left(Run(session, runbook, progress), undo=progress.undoing)
+    runbook.load_state(progress.facts)
+    remaining = steps_left(runbook, progress, undo=progress.undoing)
     findings = [*kept, *_changed_driver_findings(runbook, observed, stage, remaining), lock_finding]
     what = f"the rollback of {stage.what}" if progress.undoing else stage.what
     return Plan(

@@ -89,6 +89,20 @@ def test_a_refused_plan_can_be_silenced(cluster, screen, options, is_shown):
     assert (code, "Plan:" in shown) == (5, is_shown)
 
 
+@pytest.mark.parametrize(
+    ("verb", "first_step", "question"),
+    [("resume", "move the data of node 3 aside", "Continue"), ("abort", "roll back: Move the data", "Roll back")],
+)
+def test_an_imported_run_asks_about_its_remaining_steps(cluster, killer, screen, tmp_path, verb, first_step, question):
+    assert killer.kills(REJOIN, "before node/wipe")
+    killer.again()
+    run, sent = the_run(), len(cluster.mutations)
+    copy = run.path.rename(tmp_path / "copy.jsonl")
+    _, shown = screen(f"runs {verb} {copy} --quiet")
+    assert shown.index(f"1. {first_step}") < shown.index(f"{question} {run.run_id}")
+    assert len(cluster.mutations) == sent
+
+
 def test_an_undo_does_not_stop_a_node_that_was_never_wiped(cluster, killer):
     assert killer.kills(REJOIN, "before node/wipe")
     cluster._start_raft(3, {})
