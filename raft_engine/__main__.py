@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import sys
 
-from raft_engine.common import signals
+from raft_engine.common.system import signals
 
 TYPE_CHECKING = False  # importing `typing` would delay the handling of signals
 if TYPE_CHECKING:

@@ -16,10 +16,10 @@ from pathlib import Path
 
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.config import Config
-from raft_engine.node_config import SCRUB_INTERVAL_S
 from raft_engine.recipes.client.endpoints import Access
 from raft_engine.recipes.client.remote import Machine, connected
 from raft_engine.recipes.watching import watch
+from raft_engine.server.node_config import SCRUB_INTERVAL_S
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.opening import open_here
 from raft_engine.service.settings import Arguments

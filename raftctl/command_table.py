@@ -84,7 +84,7 @@ class Entry(NamedTuple):
     """A command, or a group of commands.
 
     Attributes:
-        function: `module.function` in `raftctl.commands`; empty for a mere group.
+        function: `package.module.function` in `raftctl.commands`; empty for a mere group.
         summary: The line in the list of commands. Groups and top-level commands need a summary. For a
             top-level command, the summary repeats the first line of the docstring.
         listed: How the help of its group shows the command.
@@ -142,11 +142,11 @@ _MAIN: Final = {
         etcd=Works("Transfer leadership, or check the leader's quorum."),
     ),
     "purge-log": _changing(
-        "trigger.purge_log", "Delete log entries that a snapshot covers.", example="--upto 1200 --all --yes", explains=True,
+        "operate.trigger.purge_log", "Delete log entries that a snapshot covers.", example="--upto 1200 --all --yes", explains=True,
         instead=_COMPACT,
     ),
     "rejoin-node": _changing(
-        "rejoin.rejoin_node", "Wipe a node's data and rebuild it from the other nodes.", example="3 --dry-run",
+        "operate.rejoin.rejoin_node", "Wipe a node's data and rebuild it from the other nodes.", example="3 --dry-run",
         uses={"In a script": "3 --yes --confirm CLUSTER -o json"}, explains=True, needs=Needs.REJOIN | Needs.LOCK,
         etcd=Works(
             "Rebuild a member that is dead, corrupt or lost its data.\n\nIts old id is removed, its directory emptied, "
@@ -161,7 +161,7 @@ _MAIN: Final = {
         ),
     ),
     "elect": _changing(
-        "trigger.elect", "Make a node start an election.", Listed.NEVER, example="--node 2", explains=True,
+        "operate.trigger.elect", "Make a node start an election.", Listed.NEVER, example="--node 2", explains=True,
         uses={"To replace a working leader": "--node 2 --force", "In a script": "--node 2 --force --yes --confirm CLUSTER"},
         etcd=Works(
             "Replace the leader, by a transfer of leadership.\n\netcd has no call that starts an election, so the cluster "
@@ -175,17 +175,17 @@ _MAIN: Final = {
         ),
     ),
     "heartbeat": _changing(
-        "trigger.heartbeat", "Make the leader send a heartbeat to every member.", Listed.NEVER, explains=True,
+        "operate.trigger.heartbeat", "Make the leader send a heartbeat to every member.", Listed.NEVER, explains=True,
         etcd=Works("Check that the leader still has a quorum, by a linearizable read."),
     ),
     "snapshot": _changing(
-        "trigger.snapshot", "Take a snapshot of everything applied so far.", Listed.NEVER, example="--all", explains=True,
+        "operate.trigger.snapshot", "Take a snapshot of everything applied so far.", Listed.NEVER, example="--all", explains=True,
         etcd=Works("Save a snapshot to a file."),
         instead=Advice("etcd takes its snapshots itself", "to save one to a file", Command("snapshot save", FILE)),
     ),
-    "snapshot list": Entry("snapshots.list_snapshots"),
+    "snapshot list": Entry("observe.snapshots.list_snapshots"),
     "snapshot save": _changing(
-        "etcd.save_snapshot", listed=Listed.ON_ETCD, example="/backups/cp.db",
+        "operate.etcd.save_snapshot", listed=Listed.ON_ETCD, example="/backups/cp.db",
         etcd=Works(
             "Save a snapshot to a file and verify it.\n\nIt needs no quorum. To restore a cluster from it: raftctl "
             "backup restore FILE",
@@ -194,7 +194,7 @@ _MAIN: Final = {
         ),
     ),
     "transfer-leader": _changing(
-        "trigger.transfer_leader", "Transfer leadership to another voter.", Listed.NEVER, example="--to 2 --yes",
+        "operate.trigger.transfer_leader", "Transfer leadership to another voter.", Listed.NEVER, example="--to 2 --yes",
         explains=True, needs=Needs.LEADER,
         etcd=Works(
             "Transfer leadership to another voter.", "--to cp2 --yes",
@@ -202,45 +202,45 @@ _MAIN: Final = {
         ),
     ),
     "allow-next-revert": _changing(
-        "trigger.allow_next_revert", "Let a node that lost data rejoin, once.", Listed.NEVER,
+        "operate.trigger.allow_next_revert", "Let a node that lost data rejoin, once.", Listed.NEVER,
         example="--to 3 --ttl 10m --yes --confirm demo", explains=True, needs=Needs.LEADER,
         instead=Advice("to rebuild a member that lost its data", Command("rejoin-node", NODE)),
     ),
 }
 _OBSERVE: Final = {
     "status": Entry(
-        "status.status", "Show every node, its log position and its problems.", example="-o wide",
+        "observe.status.status", "Show every node, its log position and its problems.", example="-o wide",
         etcd=Works(reads_quota=True),
     ),
     "nodes": Entry(
-        "status.nodes", "List the nodes and their addresses.", Listed.NEVER, example="-o name",
+        "observe.status.nodes", "List the nodes and their addresses.", Listed.NEVER, example="-o name",
         etcd=Works("List the members with their addresses; with -o wide also their ids.", "-o wide"),
     ),
-    "health": Entry("status.health", "Check the health of the cluster.", Listed.BY_NAME, example="--wait --timeout 2m", etcd=Works()),
-    "doctor": Entry("doctor.doctor", "Find problems, and print the command that fixes each.", etcd=Works(reads_quota=True)),
+    "health": Entry("observe.status.health", "Check the health of the cluster.", Listed.BY_NAME, example="--wait --timeout 2m", etcd=Works()),
+    "doctor": Entry("observe.doctor.doctor", "Find problems, and print the command that fixes each.", etcd=Works(reads_quota=True)),
     "top": Entry(
-        "top.top", "Show write rate, lag, load by credential and events, live.", Listed.BY_NAME, example="--interval 500ms --count 3",
+        "observe.top.top", "Show write rate, lag, load by credential and events, live.", Listed.BY_NAME, example="--interval 500ms --count 3",
         etcd=Works(),
     ),
     "watch": Entry(
-        "watch.watch", "Show events as they happen.", Listed.BY_NAME, example="--kind leader --for 10s",
+        "observe.watch.watch", "Show events as they happen.", Listed.BY_NAME, example="--kind leader --for 10s",
         etcd=Works(
             "Show changes of leader and term, and alarms, as they happen.\n\nEvery member is asked once a second.",
             options={"node": "Only this member; default: all.", "kind": "Kind of event to show: leader, term or alarm; repeatable."},
         ),
     ),
     "history": Entry(
-        "history.history", "List elections, membership changes and operators' actions.", Listed.BY_NAME,
+        "observe.history.history", "List elections, membership changes and operators' actions.", Listed.BY_NAME,
         example="--since 7d --kind election",
         instead=Advice("etcd keeps its history in the logs of its members", "from now on", Command("watch")),
     ),
     "support-bundle": _changing(
-        "support_bundle.support_bundle", "Collect status, doctor, history, settings and metrics in an archive.",
+        "observe.support_bundle.support_bundle", "Collect status, doctor, history, settings and metrics in an archive.",
         Listed.BY_NAME, example="orders.tar.gz", etcd=Works(),
     ),
     "verify": Entry(summary="Check that all nodes hold the same data.", listed=Listed.BY_NAME, default="digest"),
     "verify digest": Entry(
-        "verify.digest",
+        "observe.verify.digest",
         etcd=Works(
             "Check that all members hold the same data.\n\nCompares etcd's own hash at one revision; every member reads "
             "its whole store. The exit code is 0 if the data is equal, 14 if not, and 10 if a member did not answer.",
@@ -255,9 +255,9 @@ _OPERATE: Final = {
     "member": Entry(
         summary="List, add, move, promote, demote or remove members.", etcd=Works("List, add, promote or remove members."),
     ),
-    "member list": Entry("status.nodes", etcd=Works("List the members with their addresses; with -o wide also their ids.")),
+    "member list": Entry("observe.status.nodes", etcd=Works("List the members with their addresses; with -o wide also their ids.")),
     "member add": _changing(
-        "member.add", example="10.0.0.4 10.0.0.5 --voter", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        "operate.member.add", example="10.0.0.4 10.0.0.5 --voter", explains=True, needs=Needs.LEADER | Needs.SETTLED,
         etcd=Works(
             "Add a member as a learner.\n\nThen start it with the printed options, and run: raftctl member "
             "promote NODE",
@@ -267,27 +267,27 @@ _OPERATE: Final = {
         ),
     ),
     "member set-address": _changing(
-        "member.set_address", example="https://10.0.1.2:9101", needs=Needs.LEADER | Needs.SETTLED,
+        "operate.member.set_address", example="https://10.0.1.2:9101", needs=Needs.LEADER | Needs.SETTLED,
         instead="etcdctl member update ID --peer-urls=URL",
     ),
     "member promote": _changing(
-        "member.promote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
+        "operate.member.promote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         etcd=Works("Turn a learner that has caught up into a voter.", "cp4 --yes", options={"node": _NODE}),
     ),
     "member demote": _changing(
-        "member.demote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
+        "operate.member.demote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         instead=Advice(Command("member remove", NODE), "then", Command("member add", Placeholder("NAME=PEER-URL"))),
     ),
     "member remove": _changing(
-        "member.remove", example="4 5 --dry-run", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
+        "operate.member.remove", example="4 5 --dry-run", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         etcd=Works(
             "Remove a member.\n\nIts data cannot be used again. To rebuild it instead: raftctl rejoin-node NODE",
             "cp4 --dry-run", options={"node": _NODE},
         ),
     ),
-    "member start": _changing("maintenance.start_engine", example="3 --yes", instead="start the process of the member"),
+    "member start": _changing("operate.maintenance.start_engine", example="3 --yes", instead="start the process of the member"),
     "replace-node": _changing(
-        "maintenance.replace_node", "Replace a voter, dead or alive, with a new node.", Listed.BY_NAME,
+        "operate.maintenance.replace_node", "Replace a voter, dead or alive, with a new node.", Listed.BY_NAME,
         example="3 --with https://10.0.0.4:9101 --dry-run", explains=True, needs=Needs.LOCK,
         etcd=Works(
             "Replace a member, dead or alive, with a new one.\n\nYou are asked to start the new one, with the options "
@@ -297,7 +297,7 @@ _OPERATE: Final = {
         ),
     ),
     "rolling-restart": _changing(
-        "maintenance.rolling_restart", "Restart all nodes one at a time, the leader last.", example="--dry-run",
+        "operate.maintenance.rolling_restart", "Restart all nodes one at a time, the leader last.", example="--dry-run",
         explains=True, needs=Needs.LOCK,
         etcd=Works(
             "Restart all members one at a time, the leader last.\n\nA member is restarted only after the previous one is "
@@ -307,7 +307,7 @@ _OPERATE: Final = {
         ),
     ),
     "drain": _changing(
-        "maintenance.drain", "Move leadership off a node, and keep it from campaigning.", Listed.BY_NAME, example="3 --dry-run",
+        "operate.maintenance.drain", "Move leadership off a node, and keep it from campaigning.", Listed.BY_NAME, example="3 --dry-run",
         explains=True, needs=Needs.LEADER | Needs.LOCK,
         etcd=Works(
             "Move leadership off a member.\n\netcd may elect it again, so stop it soon.", "cp3 --yes",
@@ -318,16 +318,16 @@ _OPERATE: Final = {
     "kv": Entry(
         summary="Read and write the bundled key-value store.", instead="etcdctl get, put and del, also with --prefix",
     ),
-    "kv get": Entry("kv.get", example="greeting"),
-    "kv put": _changing("kv.put", example="greeting hello", instead="etcdctl put; for a ttl, etcdctl lease grant and put --lease"),
-    "kv delete": _changing("kv_bulk.delete", example="greeting"),
-    "kv list": Entry("kv.list_keys", example="config/"),
-    "kv usage": Entry("kv.show_usage", example="config/", instead=Advice("for the size of each prefix", Command("doctor"))),
-    "kv watch": Entry("kv_watch.watch", example="--prefix config/ --for 10s", instead="etcdctl watch, also with --prefix"),
-    "kv export": _changing("kv_bulk.export", example="config/ --to config.jsonl"),
-    "kv import": _changing("kv_bulk.import_keys", example="config.jsonl --dry-run"),
+    "kv get": Entry("keys.kv.get", example="greeting"),
+    "kv put": _changing("keys.kv.put", example="greeting hello", instead="etcdctl put; for a ttl, etcdctl lease grant and put --lease"),
+    "kv delete": _changing("keys.kv_bulk.delete", example="greeting"),
+    "kv list": Entry("keys.kv.list_keys", example="config/"),
+    "kv usage": Entry("keys.kv.show_usage", example="config/", instead=Advice("for the size of each prefix", Command("doctor"))),
+    "kv watch": Entry("keys.kv_watch.watch", example="--prefix config/ --for 10s", instead="etcdctl watch, also with --prefix"),
+    "kv export": _changing("keys.kv_bulk.export", example="config/ --to config.jsonl"),
+    "kv import": _changing("keys.kv_bulk.import_keys", example="config.jsonl --dry-run"),
     "lock": _changing(
-        "lock.lock", "Run a command on one machine at a time.", example="jobs/report -- date",
+        "keys.lock.lock", "Run a command on one machine at a time.", example="jobs/report -- date",
         uses={"To give up if the lock is held": "jobs/report --timeout 0 -- date"}, runs_program=True,
         instead="etcdctl lock NAME COMMAND",
     ),
@@ -336,7 +336,7 @@ _OPERATE: Final = {
         instead=_OF_SNAPSHOTS,
     ),
     "backup save": _changing(
-        "backup.save", example="/backup/orders/ --keep 7 --keep-within 14d",
+        "backups.backup.save", example="/backup/orders/ --keep 7 --keep-within 14d",
         etcd=Works(
             "Save a snapshot, verify it, and record it in the cluster.\n\nWithout a quorum, the data of one member is saved.",
             "/backups/ --keep 7",
@@ -345,18 +345,18 @@ _OPERATE: Final = {
         ),
     ),
     "backup verify": Entry(
-        "backup.verify", example="orders-20261218T140007Z-18204.raftbackup",
+        "backups.backup.verify", example="orders-20261218T140007Z-18204.raftbackup",
         etcd=Works(
             "Check the hash of a snapshot. Needs no cluster.\n\nThe exit code is 0 if it is intact, and 14 if it is damaged.", "/backups/cp.db",
             lacks={"record": Unsupported(Advice("to save and record a snapshot", Command("backup save", FILE)), "not_supported")},
         ),
     ),
-    "backup list": Entry("backup.list_keys", example="orders-20261218T140007Z-18204.raftbackup config/", is_local=True),
-    "backup get": Entry("backup.get", example="orders-20261218T140007Z-18204.raftbackup greeting", is_local=True),
-    "backup status": Entry("backup.status", example="--max-age 26h", etcd=Works()),
-    "backup restore-keys": _changing("backup_restore_keys.restore_keys", example="orders.raftbackup --prefix config/"),
+    "backup list": Entry("backups.backup.list_keys", example="orders-20261218T140007Z-18204.raftbackup config/", is_local=True),
+    "backup get": Entry("backups.backup.get", example="orders-20261218T140007Z-18204.raftbackup greeting", is_local=True),
+    "backup status": Entry("backups.backup.status", example="--max-age 26h", etcd=Works()),
+    "backup restore-keys": _changing("backups.backup_restore_keys.restore_keys", example="orders.raftbackup --prefix config/"),
     "backup restore": _changing(
-        "backup_restore.restore", example="orders.raftbackup --member https://10.0.0.1:9101",
+        "backups.backup_restore.restore", example="orders.raftbackup --member https://10.0.0.1:9101",
         etcd=Works(
             "Restore all members from one snapshot, or from the survivor of a lost quorum.\n\nIt needs etcdutl on this "
             "machine. The revision is bumped and marked as compacted, so that no client trusts its cache. Old data is "
@@ -377,35 +377,35 @@ _OPERATE: Final = {
         ),
     ),
     "recover": Entry(summary="Recover a cluster that lost its majority.", listed=Listed.BY_NAME),
-    "recover plan": _changing("recover.plan", example="n1.json --lost 2=fire --lost 3=fire --to plan.json"),
-    "recover finish": _changing("recover.finish", example="plan.json --add https://10.0.0.2:9101"),
+    "recover plan": _changing("backups.recover.plan", example="n1.json --lost 2=fire --lost 3=fire --to plan.json"),
+    "recover finish": _changing("backups.recover.finish", example="plan.json --add https://10.0.0.2:9101"),
     "runs": Entry(summary="Resume or roll back an interrupted operation.", listed=Listed.BY_NAME),
-    "runs list": Entry("runs.list_runs", is_local=True, etcd=Works()),
-    "runs show": Entry("runs.show", example="20261124T141030Z-rejoin-node-3-1d2d", is_local=True, etcd=Works()),
-    "runs resume": _changing("runs.resume", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
-    "runs abort": _changing("runs.abort", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
+    "runs list": Entry("operate.runs.list_runs", is_local=True, etcd=Works()),
+    "runs show": Entry("operate.runs.show", example="20261124T141030Z-rejoin-node-3-1d2d", is_local=True, etcd=Works()),
+    "runs resume": _changing("operate.runs.resume", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
+    "runs abort": _changing("operate.runs.abort", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
     "runs export": _changing(
-        "runs.export", example="20261124T141030Z-rejoin-node-3-1d2d --to run.jsonl", is_local=True, etcd=Works(),
+        "operate.runs.export", example="20261124T141030Z-rejoin-node-3-1d2d --to run.jsonl", is_local=True, etcd=Works(),
     ),
     "runbook": Entry(summary="List, check and run runbooks written as TOML files.", listed=Listed.BY_NAME),
-    "runbook list": Entry("runbooks.list_runbooks", is_local=True),
-    "runbook show": Entry("runbooks.show", example="examples/runbooks/patch-night.toml", is_local=True),
-    "runbook validate": Entry("runbooks.validate", example="examples/runbooks/patch-night.toml", is_local=True),
-    "runbook run": _changing("runbooks.run", example="examples/runbooks/patch-night.toml --dry-run"),
+    "runbook list": Entry("operate.runbooks.list_runbooks", is_local=True),
+    "runbook show": Entry("operate.runbooks.show", example="examples/runbooks/patch-night.toml", is_local=True),
+    "runbook validate": Entry("operate.runbooks.validate", example="examples/runbooks/patch-night.toml", is_local=True),
+    "runbook run": _changing("operate.runbooks.run", example="examples/runbooks/patch-night.toml --dry-run"),
     "retired": Entry(
         summary="List or delete the old data that wipes have left on the nodes.", listed=Listed.BY_NAME,
         instead="remove retired-TIME in the member's data directory once it is healthy; see docs/etcd.md",
     ),
-    "retired list": Entry("retired.list_retired"),
-    "retired remove": _changing("retired.remove", example="--node 3 --dry-run"),
+    "retired list": Entry("operate.retired.list_retired"),
+    "retired remove": _changing("operate.retired.remove", example="--node 3 --dry-run"),
     "runtime-config": Entry(
         summary="Switch elections, heartbeats or pre-vote on and off.", listed=Listed.BY_NAME,
         instead=Advice("etcd has no such switches", "to move leadership away", Command("trigger transfer-leader", to=N)),
     ),
-    "runtime-config get": Entry("cluster_setup.runtime_config_get"),
-    "runtime-config set": _changing("cluster_setup.runtime_config_set", example="enable_elect=off --node 2 --yes"),
+    "runtime-config get": Entry("setup.cluster_setup.runtime_config_get"),
+    "runtime-config set": _changing("setup.cluster_setup.runtime_config_set", example="enable_elect=off --node 2 --yes"),
     "compact": _changing(
-        "etcd.compact", "Delete the history of etcd's keys before a revision.", Listed.ON_ETCD,
+        "operate.etcd.compact", "Delete the history of etcd's keys before a revision.", Listed.ON_ETCD,
         example="--upto 120000 --yes",
         etcd=Works(
             "Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."},
@@ -413,7 +413,7 @@ _OPERATE: Final = {
         ),
     ),
     "defragment": _changing(
-        "etcd.defragment", "Shrink etcd's database files member by member.", Listed.ON_ETCD, example="--yes",
+        "operate.etcd.defragment", "Shrink etcd's database files member by member.", Listed.ON_ETCD, example="--yes",
         needs=Needs.DEFRAGMENT,
         etcd=Works(
             "Shrink the database files member by member.\n\nThe leader is last. A member serves no requests while it is "
@@ -426,7 +426,7 @@ _OPERATE: Final = {
         etcd=Works("Clear alarms, so that writes are accepted again."),
     ),
     "alarm clear": _changing(
-        "etcd.clear_alarms", example="--yes", needs=Needs.LEADER,
+        "operate.etcd.clear_alarms", example="--yes", needs=Needs.LEADER,
         etcd=Works(
             "Clear alarms, and check that writes are accepted again.\n\nIf the database was full, run compact and "
             "defragment first.",
@@ -437,26 +437,26 @@ _OPERATE: Final = {
 }
 _SET_UP: Final = {
     "dev": Entry(summary="Run a local cluster to experiment with.", is_local=True, has_own_nodes=True),
-    "dev up": _changing("dev.up"),
-    "dev status": Entry("dev.status"),
-    "dev stop": _changing("dev.stop", example="3"),
-    "dev start": _changing("dev.start", example="3"),
-    "dev down": _changing("dev.down", example="--purge"),
+    "dev up": _changing("setup.dev.up"),
+    "dev status": Entry("setup.dev.status"),
+    "dev stop": _changing("setup.dev.stop", example="3"),
+    "dev start": _changing("setup.dev.start", example="3"),
+    "dev down": _changing("setup.dev.down", example="--purge"),
     "cluster": Entry(summary="Describe and deploy the machines of a secure cluster.", uses_context=True),
-    "cluster new": _changing("cluster_new.new", example="orders 10.0.0.1 10.0.0.2 10.0.0.3", is_local=True),
+    "cluster new": _changing("setup.cluster_new.new", example="orders 10.0.0.1 10.0.0.2 10.0.0.3", is_local=True),
     "cluster apply": _changing(
-        "cluster_apply.apply", example="--package wheels", instead="deploy etcd with kubeadm, or with your system's packages",
+        "setup.cluster_apply.apply", example="--package wheels", instead="deploy etcd with kubeadm, or with your system's packages",
     ),
     "init": _changing(
-        "cluster_setup.init", "Form a new cluster from its initial members.", Listed.BY_NAME,
+        "setup.cluster_setup.init", "Form a new cluster from its initial members.", Listed.BY_NAME,
         instead="start the members with --initial-cluster and --initial-cluster-state new",
     ),
     "context": Entry(summary="Choose the cluster that raftctl works on.", is_local=True),
-    "context list": Entry("context.list_contexts", etcd=Works()),
-    "context show": Entry("context.show", etcd=Works(), uses_context=True),
-    "context use": _changing("context.use", example="demo", etcd=Works()),
+    "context list": Entry("access.context.list_contexts", etcd=Works()),
+    "context show": Entry("access.context.show", etcd=Works(), uses_context=True),
+    "context use": _changing("access.context.use", example="demo", etcd=Works()),
     "context add": _changing(
-        "context.add", example="demo -e 10.0.0.1,10.0.0.2 --cacert ca.crt --cert client-bob.crt",
+        "access.context.add", example="demo -e 10.0.0.1,10.0.0.2 --cacert ca.crt --cert client-bob.crt",
         etcd=Works(
             "Add a context for the client URLs given with --endpoint.\n\nThe context keeps --engine etcd, --cacert, --cert, "
             "--key, --user and --password-file, but never a password. What you leave out is taken from etcdctl's "
@@ -466,25 +466,25 @@ _SET_UP: Final = {
         ),
     ),
     "context refresh": _changing(
-        "context_refresh.refresh", example="--dry-run", uses_context=True,
+        "access.context_refresh.refresh", example="--dry-run", uses_context=True,
         etcd=Works("Set the endpoints of a context to the current members of its cluster."),
     ),
-    "context export": _changing("context_sharing.export", example="--cert certs/client-alice.crt", etcd=Works(), uses_context=True),
-    "context import": _changing("context_sharing.import_context", example="alice-orders.toml", etcd=Works()),
-    "context remove": _changing("context.remove", example="demo", etcd=Works()),
+    "context export": _changing("access.context_sharing.export", example="--cert certs/client-alice.crt", etcd=Works(), uses_context=True),
+    "context import": _changing("access.context_sharing.import_context", example="alice-orders.toml", etcd=Works()),
+    "context remove": _changing("access.context.remove", example="demo", etcd=Works()),
     "cert": Entry(summary="Create, renew and show the certificates of a cluster.", listed=Listed.BY_NAME, uses_context=True),
-    "cert ca": _changing("cert.ca", example="--domain orders", is_local=True),
-    "cert node": _changing("cert.node", example="1=10.0.0.1 2=10.0.0.2 3=10.0.0.3", is_local=True),
-    "cert client": _changing("cert.client", example="alice --role admin", is_local=True),
-    "cert renew": _changing("cert.renew", example="node-2 alice", is_local=True),
-    "cert show": Entry("cert.show", example="https://10.0.0.1:9101"),
+    "cert ca": _changing("access.cert.ca", example="--domain orders", is_local=True),
+    "cert node": _changing("access.cert.node", example="1=10.0.0.1 2=10.0.0.2 3=10.0.0.3", is_local=True),
+    "cert client": _changing("access.cert.client", example="alice --role admin", is_local=True),
+    "cert renew": _changing("access.cert.renew", example="node-2 alice", is_local=True),
+    "cert show": Entry("access.cert.show", example="https://10.0.0.1:9101"),
     "token": Entry(summary="Create, list and revoke tokens.", listed=Listed.BY_NAME, default="create", uses_context=True),
-    "token create": _changing("token.create", example="write shop", is_local=True),
-    "token list": Entry("token.list_tokens"),
-    "token revoke": _changing("token.revoke", example="shop", is_local=True),
+    "token create": _changing("access.token.create", example="write shop", is_local=True),
+    "token list": Entry("access.token.list_tokens"),
+    "token revoke": _changing("access.token.revoke", example="shop", is_local=True),
     "config": Entry(summary="Show the configuration file.", listed=Listed.NEVER, is_local=True),
-    "config path": Entry("context.show_path", etcd=Works()),
-    "config view": Entry("context.view", etcd=Works()),
+    "config path": Entry("access.context.show_path", etcd=Works()),
+    "config view": Entry("access.context.view", etcd=Works()),
     "completion": Entry(
         "completion.completion", "Print the completion script of a shell.", Listed.BY_NAME, example="bash", is_local=True,
         etcd=Works(),

@@ -25,9 +25,9 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.class_setting import CLASS_OPTION, SHARED
-from raft_engine.common.node_toml import parse_node_toml
-from raft_engine.common.text import read_text
+from raft_engine.common.settings.class_setting import CLASS_OPTION, SHARED
+from raft_engine.common.settings.node_toml import parse_node_toml
+from raft_engine.common.texts.text import read_text
 from raftctl.advice import Advice, Command
 from raftctl.cluster.models import LogId
 from raftctl.config.environment import variable, without_secrets

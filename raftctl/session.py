@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from raft_engine.common.deployment import SHIPPED
+from raft_engine.common.settings.deployment import SHIPPED
 from raft_engine.common.tls import why_exposed
 from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand, TypedCommand
 from raftctl.checks.advice import workable

@@ -20,7 +20,7 @@ from functools import partial
 from types import FrameType
 from typing import Any, Final
 
-from raft_engine.common.signals import end_by_interrupt as kill_with_sigint
+from raft_engine.common.system.signals import end_by_interrupt as kill_with_sigint
 
 _ASKED_TO_END: Final = frozenset({signal.SIGINT, signal.SIGTERM})
 _ALL: Final = (*_ASKED_TO_END, signal.SIGHUP, signal.SIGALRM)

@@ -10,11 +10,11 @@ import shlex
 import time
 from collections.abc import Iterable
 
-from raft_engine.common.quantities import human_bytes as human_bytes  # noqa: PLC0414 (exported from here)
-from raft_engine.common.quantities import human_seconds as human_seconds  # noqa: PLC0414
-from raft_engine.common.text import printable as printable  # noqa: PLC0414 (exported)
-from raft_engine.common.wording import listed as listed  # noqa: PLC0414
-from raft_engine.common.wording import node_list as node_list  # noqa: PLC0414
+from raft_engine.common.texts.quantities import human_bytes as human_bytes  # noqa: PLC0414 (exported from here)
+from raft_engine.common.texts.quantities import human_seconds as human_seconds  # noqa: PLC0414
+from raft_engine.common.texts.text import printable as printable  # noqa: PLC0414 (exported)
+from raft_engine.common.texts.wording import listed as listed  # noqa: PLC0414
+from raft_engine.common.texts.wording import node_list as node_list  # noqa: PLC0414
 
 
 def for_shell(word: str) -> str:

@@ -10,10 +10,10 @@ from typing import Final
 import msgspec
 
 from raft_engine import __version__
-from raft_engine.common.class_setting import CLASS_SETTING
 from raft_engine.common.installer.settings import PER_NODE
+from raft_engine.common.settings.class_setting import CLASS_SETTING
 from raft_engine.config import Config
-from raft_engine.node_settings import SETTINGS
+from raft_engine.server.node_settings import SETTINGS
 
 CHART: Final = Path("deploy/helm/raft")
 _ALERTS: Final = Path("deploy/monitoring/alerts.yml")

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.config import MOST, Config
-from raft_engine.node_settings import SETTINGS
+from raft_engine.server.node_settings import SETTINGS
 from raftctl.config.environment import VARIABLES
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry
 from scripts.generated_blocks import filled, table

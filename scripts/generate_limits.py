@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common import token_lines, ttl_keys
+from raft_engine.common import ttl_keys
+from raft_engine.common.settings import token_lines
 from raft_engine.config import Config
 from raft_engine.kv import commands, recent, store
 from raft_engine.management import admission, authentication, client_load, events, large_replies

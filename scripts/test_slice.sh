@@ -26,7 +26,7 @@ fi
 [ "${SLICE:-}" != bytecode ] || exit 0
 
 "$home/bin/python" -m pytest -q -n 4 --dist worksteal --tier quick --tier slow \
-    tests/common tests/kv/test_disk_store.py tests/recipes/test_classes.py tests/service/test_sync.py tests/transport/test_tls.py \
+    tests/common tests/kv/disk/test_disk_store.py tests/recipes/test_classes.py tests/service/test_sync.py tests/transport/test_tls.py \
     tests/management/test_conformance.py tests/management/test_framing.py tests/management/test_kv_routes.py tests/management/test_large_replies.py \
     tests/recipes/test_connections.py tests/raftctl/credentials/test_cert.py tests/raftctl/config/test_config_editing.py \
     tests/raftctl/client/etcd/test_etcd_channel.py tests/raftctl/client/test_http.py tests/raftctl/runbook/builtin/test_rejoin.py tests/raftctl/client/test_tls.py \

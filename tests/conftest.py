@@ -16,8 +16,9 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import HealthCheck, settings
 
-from raft_engine.common import lookups, pacer
-from raft_engine.common.forks import PerProcess
+from raft_engine.common.net import lookups
+from raft_engine.common.system import pacer
+from raft_engine.common.system.forks import PerProcess
 from raftctl.advice import Advice, Command
 from raftctl.command_table import reaches_cluster
 from tests.links import through_link

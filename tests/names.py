@@ -7,7 +7,7 @@ import socket
 import threading
 from collections.abc import Iterator
 
-from raft_engine.common.hosts import is_ip_address
+from raft_engine.common.net.hosts import is_ip_address
 from tests.polling import DEADLINE_S
 
 NO_NAME_SERVER = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")

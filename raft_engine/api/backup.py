@@ -22,9 +22,9 @@ import msgspec
 
 from raft_engine import __version__
 from raft_engine.api.backup_stream import BackupStream
-from raft_engine.common.cleanup import on_error
-from raft_engine.common.pacer import ReadPacer
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.cleanup import on_error
+from raft_engine.common.system.pacer import ReadPacer
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Refused, Stopped, StorageError
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.views import View

@@ -24,7 +24,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raft_engine.common.durable import WRITE_BEHIND_BYTES, write_behind
+from raft_engine.common.system.durable import WRITE_BEHIND_BYTES, write_behind
 from raft_engine.errors import Fatal, RaftError, SnapshotDeferred, StorageError
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import encode_state

@@ -14,7 +14,7 @@ import time
 from collections.abc import Coroutine
 from typing import Any, Final, Protocol, TypeVar
 
-from raft_engine.common.tasks import Tasks
+from raft_engine.common.system.tasks import Tasks
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from raft_engine.api.backup import BackupMaker, ClusterNames
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine

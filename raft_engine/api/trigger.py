@@ -15,7 +15,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from raft_engine.api.arguments import checked
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.core.events import (
     AllowNextRevertRequested,
     ElectRequested,

@@ -14,7 +14,7 @@ from threading import get_ident
 from raft_engine.api.arguments import entry_data, expectation, number
 from raft_engine.api.pending_write import PendingWrite, not_taken, timed_out
 from raft_engine.api.requests import Requests
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.system.tasks import wait_set
 from raft_engine.errors import Overloaded, Rejected, refused
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.runtime.tickets import NO_TICKET, Done, WriteDone, resolve

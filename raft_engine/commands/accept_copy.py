@@ -21,11 +21,11 @@ from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.messages import say
 from raft_engine.commands.wipe import add_confirm, add_directory, report_unconfirmed, said_yes, stopped_directory, target_of
-from raft_engine.common.deployment import here
+from raft_engine.common.settings.deployment import here
 from raft_engine.errors import WouldLose
 from raft_engine.lifecycle.copy_evidence import Evidence, gather
-from raft_engine.node_config import load_node_config
 from raft_engine.server.certificate_watch import load_or_refuse
+from raft_engine.server.node_config import load_node_config
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.directory.state_note import read_note, write_note
 from raft_engine.storage.files import Files, disk_errors

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from raft_engine.commands.messages import say
-from raft_engine.common.text import printable_json
+from raft_engine.common.texts.text import printable_json
 from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
 

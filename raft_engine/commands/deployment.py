@@ -6,9 +6,9 @@ import os
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common.deployment import SHIPPED, Deployment
-from raft_engine.common.service_layout import SERVICE_CONFIG, SERVICE_DATA, SERVICE_UNIT
-from raft_engine.common.text import printable
+from raft_engine.common.settings.deployment import SHIPPED, Deployment
+from raft_engine.common.settings.service_layout import SERVICE_CONFIG, SERVICE_DATA, SERVICE_UNIT
+from raft_engine.common.texts.text import printable
 
 _UNIT: Final = f"/etc/systemd/system/{SERVICE_UNIT}"
 

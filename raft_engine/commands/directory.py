@@ -6,7 +6,7 @@ import os
 import tempfile
 from pathlib import Path
 
-from raft_engine.node_config import NodeConfig
+from raft_engine.server.node_config import NodeConfig
 from raft_engine.storage.directory.misplaced_data import data_elsewhere, holds_data
 from raft_engine.storage.directory.private_directory import check_private
 from raft_engine.storage.files import Files, disk_errors

@@ -6,7 +6,7 @@ import argparse
 import re
 from typing import Any, Final
 
-from raft_engine.kv.inspection import describe_command
+from raft_engine.kv.disk.inspection import describe_command
 from raft_engine.storage.log_reading import LAST
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.ids import LogIndex

@@ -29,8 +29,8 @@ import msgspec
 from raft_engine import __version__
 from raft_engine.commands.entries import entry_head
 from raft_engine.errors import StorageError, StorageFailed
-from raft_engine.kv.disk_store import newest_file
-from raft_engine.kv.inspection import opened_view
+from raft_engine.kv.disk.disk_store import newest_file
+from raft_engine.kv.disk.inspection import opened_view
 from raft_engine.kv.stream import KeyBlock, RememberedBlock, decode_blocks, encode_state
 from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY

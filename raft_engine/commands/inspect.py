@@ -28,11 +28,11 @@ from raft_engine.commands.options import add_option
 from raft_engine.commands.path_arguments import file_or_pipe
 from raft_engine.commands.text import entry_line, report_lines
 from raft_engine.commands.wipe import add_directory
-from raft_engine.common.deployment import command_line, here
-from raft_engine.common.progress import ProgressBar
+from raft_engine.common.settings.deployment import command_line, here
+from raft_engine.common.texts.progress import ProgressBar
 from raft_engine.errors import Damaged, NoSuchDirectory, WouldLose
-from raft_engine.kv.inspection import describe_state_machine
-from raft_engine.node_config import load_node_config
+from raft_engine.kv.disk.inspection import describe_state_machine
+from raft_engine.server.node_config import load_node_config
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.files import FILE_MODE, storage_failed
 from raft_engine.storage.inspect.lock_holder import Progress, fingerprint

@@ -15,7 +15,7 @@ from raft_engine.commands.exit_codes import DONE, REFUSED, SETTINGS
 from raft_engine.commands.messages import say
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
-from raft_engine.node_config import NodeConfig, load_node_config
+from raft_engine.server.node_config import NodeConfig, load_node_config
 
 if TYPE_CHECKING:
     from raft_engine.common.installer.machine import Report

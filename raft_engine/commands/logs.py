@@ -19,7 +19,7 @@ from typing import Final, TextIO
 
 import msgspec
 
-from raft_engine.common.text import printable, printable_json
+from raft_engine.common.texts.text import printable, printable_json
 from raft_engine.diagnostics.log_writer import LogWriter, log_writer
 
 FORMATS: Final = ("text", "json")

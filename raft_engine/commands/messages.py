@@ -2,7 +2,7 @@
 
 import sys
 
-from raft_engine.common.text import printable
+from raft_engine.common.texts.text import printable
 from raft_engine.storage.backup_format import LeftOut
 
 

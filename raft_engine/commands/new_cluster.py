@@ -35,11 +35,11 @@ from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.commands.serve import add_class, add_config
 from raft_engine.commands.wipe import report_unconfirmed, said_yes
-from raft_engine.common.deployment import command_line, here
 from raft_engine.common.recovery_plan import RecoveryPlan
-from raft_engine.common.service_layout import SERVICE
+from raft_engine.common.settings.deployment import command_line, here
+from raft_engine.common.settings.service_layout import SERVICE
 from raft_engine.errors import WouldLose
-from raft_engine.kv.offline_store import KEY_VALUE_STATE
+from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
 from raft_engine.lifecycle.joining import members_of, refuse_second_cluster
 from raft_engine.lifecycle.new_cluster import (
     Locked,
@@ -54,8 +54,8 @@ from raft_engine.lifecycle.new_cluster import (
     locked,
     opened,
 )
-from raft_engine.node_config import NodeConfig, load_node_config
 from raft_engine.server.certificate_watch import load_or_refuse
+from raft_engine.server.node_config import NodeConfig, load_node_config
 from raft_engine.service.served_class import check_same_class, chosen_class, state_kind_named
 from raft_engine.storage.backup_format import LeftOut
 from raft_engine.storage.directory.new_cluster import StateKind

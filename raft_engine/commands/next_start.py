@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.commands.exit_codes import DIRECTORY, DONE, FAILED
-from raft_engine.common.class_setting import CLASS_OPTION
-from raft_engine.common.threads import in_thread
+from raft_engine.common.settings.class_setting import CLASS_OPTION
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import ConfigError
-from raft_engine.node_config import NodeConfig
+from raft_engine.server.node_config import NodeConfig
 from raft_engine.service.served_class import chosen_class
 
 logger = logging.getLogger("raft_engine.node")

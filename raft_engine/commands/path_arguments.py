@@ -8,7 +8,7 @@ import argparse
 import os
 from pathlib import Path
 
-from raft_engine.common.paths import expand
+from raft_engine.common.system.paths import expand
 
 
 def written_path(text: str) -> Path:

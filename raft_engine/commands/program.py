@@ -15,8 +15,8 @@ from raft_engine.commands import accept_copy, backup, inspect, install, new_clus
 from raft_engine.commands.deployment import deployment_of
 from raft_engine.commands.exit_codes import INTERRUPTED, READER_GONE, exit_code
 from raft_engine.commands.messages import say
-from raft_engine.common.deployment import working_on
-from raft_engine.common.signals import end_by_interrupt
+from raft_engine.common.settings.deployment import working_on
+from raft_engine.common.system.signals import end_by_interrupt
 from raft_engine.errors import RaftError, StorageError
 
 

@@ -22,10 +22,10 @@ from raft_engine.commands.open_files import allow_open_files
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
-from raft_engine.common.signals import defer_hangup, had_hangup
+from raft_engine.common.system.signals import defer_hangup, had_hangup
 from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed, WrongDirectory
 from raft_engine.lifecycle.retries import STAY_HINT, is_disk_full, may_pass, stays_on_full_disk
-from raft_engine.node_config import NodeConfig, load_node_config
+from raft_engine.server.node_config import NodeConfig, load_node_config
 
 SUMMARY: Final = "Run a node in the foreground."
 CHECK_SUMMARY: Final = "Check a node's settings."
@@ -135,10 +135,10 @@ def run_check(options: argparse.Namespace) -> int:
     from raft_engine.commands.addresses import check_apart, why_not
     from raft_engine.commands.directory import check_usable, why_not_new
     from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
-    from raft_engine.node_config import why_not_reached
     from raft_engine.server.address_warnings import address_warnings
     from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
     from raft_engine.server.certificate_watch import load_or_refuse
+    from raft_engine.server.node_config import why_not_reached
 
     config = load_node_config(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft, dual_stack=config.dual_stack)

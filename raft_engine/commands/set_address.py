@@ -14,7 +14,7 @@ from raft_engine.commands.options import add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.wipe import stopped_directory, target_of
 from raft_engine.errors import ConfigError
-from raft_engine.node_config import check_address
+from raft_engine.server.node_config import check_address
 from raft_engine.storage.directory.address_file import read_moved, write_moved
 from raft_engine.storage.files import Files
 from raft_engine.types.ids import NodeId

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from raft_engine.commands.entries import entry_report
-from raft_engine.common.quantities import human_bytes
-from raft_engine.common.text import printable
+from raft_engine.common.texts.quantities import human_bytes
+from raft_engine.common.texts.text import printable
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.membership import Membership, decode_membership
 

@@ -27,7 +27,7 @@ from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.common.recovery_plan import EntryId
 from raft_engine.errors import DirectoryLocked, ExpectationFailed, NoSuchDirectory, WouldLose
-from raft_engine.node_config import load_node_config
+from raft_engine.server.node_config import load_node_config
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.wipe import check_barrier
 from raft_engine.storage.directory.wipe_plans import PARTS

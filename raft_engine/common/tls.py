@@ -24,9 +24,9 @@ import msgspec
 
 from raft_engine.common.certificate_path import CertificatePath, path_in_use
 from raft_engine.common.certificates import Certificate, has_signed, read_certificates, utc
-from raft_engine.common.hosts import is_domain
+from raft_engine.common.net.hosts import is_domain
 from raft_engine.common.pem import is_readable_by_openssl, why_no_certificate, why_no_key
-from raft_engine.common.text import UnreadableTextError
+from raft_engine.common.texts.text import UnreadableTextError
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """The CA bundle of a whole system needs a quarter of this size."""

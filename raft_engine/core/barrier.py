@@ -8,7 +8,7 @@ Source: docs/internals/design.md; spec/RejoinKept.tla.
 
 from __future__ import annotations
 
-from raft_engine.common.wording import node_list
+from raft_engine.common.texts.wording import node_list
 from raft_engine.core.events import BarrierRequested
 from raft_engine.core.leader import LeaderState, PendingBarrier
 from raft_engine.core.outbox import Outbox

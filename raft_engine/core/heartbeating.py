@@ -7,7 +7,7 @@ Source: openraft `raft/trigger.rs` (`heartbeat`), `core/heartbeat/`.
 
 from __future__ import annotations
 
-from raft_engine.common.wording import node_list
+from raft_engine.common.texts.wording import node_list
 from raft_engine.core.events import HeartbeatRequested
 from raft_engine.core.leader import LeaderState, PendingHeartbeat
 from raft_engine.core.outbox import Outbox

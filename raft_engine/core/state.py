@@ -15,7 +15,7 @@ from typing import Final, final
 
 import msgspec
 
-from raft_engine.common.wording import voter_sets
+from raft_engine.common.texts.wording import voter_sets
 from raft_engine.config import Config
 from raft_engine.core.candidate import CandidateState
 from raft_engine.core.events import ClientWrite

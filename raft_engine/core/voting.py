@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.common.wording import node_list
+from raft_engine.common.texts.wording import node_list
 from raft_engine.core.candidate import CandidateState
 from raft_engine.core.commands import SaveHardState, SendMessage
 from raft_engine.core.leader import LeaderState

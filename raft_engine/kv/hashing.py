@@ -15,9 +15,9 @@ from concurrent.futures import Future
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
-from raft_engine.common.pacer import DEMAND, ReadPacer, RebuildPacer, paced
 from raft_engine.common.quick_hash import QuickHash
-from raft_engine.common.threads import Workers
+from raft_engine.common.system.pacer import DEMAND, ReadPacer, RebuildPacer, paced
+from raft_engine.common.system.threads import Workers
 from raft_engine.kv.stream import encode_body
 from raft_engine.kv.views import View
 

@@ -22,7 +22,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from raft_engine.common.pacer import paced
+from raft_engine.common.system.pacer import paced
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, KEYS_TAG, LENGTH, Row, framed
 from raft_engine.kv.views import Item, Remembered, View

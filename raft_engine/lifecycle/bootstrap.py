@@ -23,8 +23,8 @@ from dataclasses import dataclass
 import msgspec
 
 from raft_engine.common.start_position import CLUSTER_ID_BYTES
-from raft_engine.common.threads import in_thread
-from raft_engine.common.wording import listed
+from raft_engine.common.system.threads import in_thread
+from raft_engine.common.texts.wording import listed
 from raft_engine.core.quorum import majority
 from raft_engine.errors import InitializeError, NotAllowed, NotInMembers, TransportError
 from raft_engine.storage.identity import Identity, bootstrap_state

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raft_engine.common.class_setting import CLASS_SETTING, RECORD_OF_CLASS
+from raft_engine.common.settings.class_setting import CLASS_SETTING, RECORD_OF_CLASS
 from raft_engine.errors import StorageError, WrongDirectory
 from raft_engine.lifecycle.kind_guard import check_kind
 from raft_engine.storage.directory.data_dir import CLASS_FILE, STATE_MACHINE_DIRECTORY

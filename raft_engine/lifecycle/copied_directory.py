@@ -34,9 +34,9 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.deployment import here
-from raft_engine.common.tasks import wait_set
-from raft_engine.common.threads import in_thread
+from raft_engine.common.settings.deployment import here
+from raft_engine.common.system.tasks import wait_set
+from raft_engine.common.system.threads import in_thread
 from raft_engine.core.copy_confirmation import Known, Verdict, judge, others_to_tell, voters_to_ask
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask

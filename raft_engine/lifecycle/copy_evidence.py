@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.core.copy_confirmation import Known, judge, voters_to_ask
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask

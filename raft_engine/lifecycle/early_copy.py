@@ -2,7 +2,7 @@
 
 The problem: from its stop until it has caught up, a node counts for no quorum. Sending the data takes most of that time.
 
-So the node fetches the leader's reserved file (`kv/reserved_file.py`) while it still votes, and stores it as an
+So the node fetches the leader's reserved file (`kv/disk/reserved_file.py`) while it still votes, and stores it as an
 early copy (`storage/early_copy_file.py`). After the wipe, the leader offers only the hash of that file, and the node
 installs its copy if the hashes are equal (`runtime/shipments.py`). In any other case the leader sends its data as usual.
 So no failure here is more than a delay, and none reaches the engine.
@@ -30,11 +30,11 @@ import msgspec
 from msgspec.structs import replace
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.tasks import Tasks
-from raft_engine.common.threads import Workers, in_thread
+from raft_engine.common.system.tasks import Tasks
+from raft_engine.common.system.threads import Workers, in_thread
 from raft_engine.errors import RaftError, SnapshotDeferred, StorageError, TransportError
-from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.file_transfer import HeldDatabase
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.disk.file_transfer import HeldDatabase
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.member import Member
 from raft_engine.runtime.snapshot_pacing import Pace

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.system.tasks import wait_set
 from raft_engine.errors import InitializeError
 from raft_engine.lifecycle import bootstrap
 from raft_engine.lifecycle.admission import any_admits

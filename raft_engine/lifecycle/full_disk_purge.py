@@ -11,9 +11,9 @@ import logging
 from contextlib import suppress
 from typing import cast
 
-from raft_engine.common.quantities import human_bytes
-from raft_engine.common.threads import in_thread
-from raft_engine.common.wording import to_make_space
+from raft_engine.common.system.threads import in_thread
+from raft_engine.common.texts.quantities import human_bytes
+from raft_engine.common.texts.wording import to_make_space
 from raft_engine.errors import Fatal, RaftError, StorageFailed
 from raft_engine.lifecycle.full_disk import FullDisk
 from raft_engine.lifecycle.member import Member

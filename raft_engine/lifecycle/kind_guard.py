@@ -34,10 +34,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common.class_setting import CLASS_OPTION, CLASS_SETTING
+from raft_engine.common.settings.class_setting import CLASS_OPTION, CLASS_SETTING
 from raft_engine.errors import StorageError, WrongDirectory
 from raft_engine.kv.commands import Command, decode_command
-from raft_engine.kv.disk_store import newest_file
+from raft_engine.kv.disk.disk_store import newest_file
 from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX
 from raft_engine.kv.stream import begins_stream
 from raft_engine.storage.directory.data_dir import CLASS_FILE, STATE_MACHINE_DIRECTORY, DataDir

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.transport.rollback_detection import Boots

@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir

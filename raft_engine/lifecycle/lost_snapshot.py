@@ -10,7 +10,7 @@ import logging
 from typing import Final
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.snapshot_files import SnapshotFiles

@@ -40,9 +40,9 @@ import msgspec
 
 from raft_engine.api.backup import ClusterNames
 from raft_engine.api.raft import Raft
-from raft_engine.common.cleanup import on_error
-from raft_engine.common.tasks import Tasks
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.cleanup import on_error
+from raft_engine.common.system.tasks import Tasks
+from raft_engine.common.system.threads import in_thread
 from raft_engine.config import Config
 from raft_engine.core.quorum import has_quorum
 from raft_engine.errors import Damaged, RaftError, StorageFailed, WouldLose

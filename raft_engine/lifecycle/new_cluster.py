@@ -23,8 +23,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from raft_engine.common.deployment import command_line
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
+from raft_engine.common.settings.deployment import command_line
 from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
 from raft_engine.lifecycle.kind_guard import check_kind, write_kind_mark

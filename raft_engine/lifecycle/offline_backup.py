@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 from raft_engine import __version__
 from raft_engine.errors import StorageError
-from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.offline_store import KEY_VALUE_STATE
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.lifecycle.kind_guard import format_of_data
 from raft_engine.lifecycle.replay import replayed

@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Final, NamedTuple, cast
 
 from raft_engine.errors import Damaged, ExpectationFailed, NewerFormat
-from raft_engine.kv.inspection import describe_state_machine, opened_view
-from raft_engine.kv.salvage import Gaps, salvage
+from raft_engine.kv.disk.inspection import describe_state_machine, opened_view
+from raft_engine.kv.disk.salvage import Gaps, salvage
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.storage.backup_format import LeftOut

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from raft_engine.common.deployment import command_line
+from raft_engine.common.settings.deployment import command_line
 from raft_engine.common.start_position import cluster_id_of
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import NotAllowed
 from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.new_cluster import Site, begin_with_backup, opened

@@ -19,10 +19,10 @@ from urllib.parse import unquote
 
 import msgspec
 
-from raft_engine.common.tasks import Tasks
-from raft_engine.common.text import printable_json
-from raft_engine.common.threads import in_daemon_thread
-from raft_engine.common.token_lines import shown_prefixes
+from raft_engine.common.settings.token_lines import shown_prefixes
+from raft_engine.common.system.tasks import Tasks
+from raft_engine.common.system.threads import in_daemon_thread
+from raft_engine.common.texts.text import printable_json
 from raft_engine.management.authentication import Caller
 from raft_engine.management.protocol.access import Security, Token
 from raft_engine.management.protocol.problems import ProblemError

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.certificates import Certificate
-from raft_engine.common.networks import network_of
+from raft_engine.common.net.networks import network_of
 from raft_engine.management.prefix_rights import check_limit
 from raft_engine.management.protocol.access import Limit, Role, Security, Token
 from raft_engine.management.protocol.problems import ProblemError

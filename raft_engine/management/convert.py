@@ -11,8 +11,8 @@ from msgspec import UNSET, UnsetType
 
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.certificates import Certificate, utc
-from raft_engine.common.deployment import here
-from raft_engine.common.pacer import is_reading
+from raft_engine.common.settings.deployment import here
+from raft_engine.common.system.pacer import is_reading
 from raft_engine.lifecycle.early_copy import CopyProgress
 from raft_engine.lifecycle.full_disk import FullDisk
 from raft_engine.management.control import NodeControl

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.system.tasks import wait_set
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.store_access.store_reads import Counts

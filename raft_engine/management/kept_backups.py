@@ -15,7 +15,7 @@ from typing import Final
 
 from raft_engine.api.backup import PIECE_BYTES, Backup
 from raft_engine.api.backup_stream import PART_BYTES, BackupStream
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.management.protocol.problems import ProblemError
 
 KEPT_S: Final = 600.0

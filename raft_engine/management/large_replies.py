@@ -31,7 +31,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.system.tasks import wait_set
 from raft_engine.management.fair_queue import FairQueue, Ticket
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import ClientGoneError, Reply, Send

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from raft_engine.api.raft import CONFIRMED_WITHIN_S, Raft
 from raft_engine.api.write_forwarder import RETRY_S
-from raft_engine.common.tasks import settle
+from raft_engine.common.system.tasks import settle
 from raft_engine.errors import ForwardToLeader
 from raft_engine.management.protocol.problems import ProblemError, refusal_problem
 from raft_engine.store_access.forwarded_keys import needs_leader

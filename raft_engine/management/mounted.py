@@ -10,8 +10,8 @@ from collections.abc import Awaitable
 from typing import Any, Final
 from urllib.parse import quote
 
-from raft_engine.common.hosts import is_loopback
-from raft_engine.common.networks import unmapped
+from raft_engine.common.net.hosts import is_loopback
+from raft_engine.common.net.networks import unmapped
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import BASE_HEADERS, Receive, Scope, Send, problem_reply, send_reply

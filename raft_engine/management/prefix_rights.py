@@ -14,7 +14,7 @@ import hashlib
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 
-from raft_engine.common.token_lines import shown_prefixes
+from raft_engine.common.settings.token_lines import shown_prefixes
 from raft_engine.management.protocol.access import Limit, Role
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import Scope

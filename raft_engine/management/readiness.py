@@ -17,7 +17,7 @@ from typing import Final
 
 from raft_engine.api.pending_write import missing_quorum
 from raft_engine.api.raft import Raft
-from raft_engine.common.tasks import settle
+from raft_engine.common.system.tasks import settle
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
 from raft_engine.types.bootstrap import BootstrapState

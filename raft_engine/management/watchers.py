@@ -22,7 +22,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.tasks import settle
+from raft_engine.common.system.tasks import settle
 from raft_engine.kv.recent import Advance, ChangeWindow
 from raft_engine.management.admission import Presence, descriptors_max, polls_max
 from raft_engine.management.client_load import ClientLoad

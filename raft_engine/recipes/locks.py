@@ -59,7 +59,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Self, cast
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
-from raft_engine.common.forks import PerProcess
+from raft_engine.common.system.forks import PerProcess
 from raft_engine.errors import LockBusy as LockBusy  # noqa: PLC0414 (a released import path)
 from raft_engine.errors import LockLost as LockLost  # noqa: PLC0414
 from raft_engine.errors import OutcomeUnknown, RaftError, Refused

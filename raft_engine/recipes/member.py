@@ -21,7 +21,7 @@ from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.exactly_once import RESULTS_MAX, Expired
 from raft_engine.api.pending_write import missing_quorum
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Rejected, SessionExpired
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.recipes.calling import leaving, once

@@ -5,7 +5,7 @@ The meter reads counters once per tick, so it adds no cost to writes and reads.
 
 from __future__ import annotations
 
-from raft_engine.common.pacer import DEMAND
+from raft_engine.common.system.pacer import DEMAND
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import Millis
 

@@ -35,8 +35,8 @@ from pathlib import Path
 
 import msgspec
 
-from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.file_transfer import ArrivingPages
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.disk.file_transfer import ArrivingPages
 from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.interface import DurableStateMachine, HeldState, SendsFile, SnapshotStorage, StateMachine
 from raft_engine.storage.snapshot_files import Rejection, SnapshotFiles

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
-from raft_engine.common.threads import Workers
+from raft_engine.common.system.threads import Workers
 from raft_engine.storage.interface import NeedsThread
 
 T = TypeVar("T")

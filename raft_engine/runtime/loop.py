@@ -57,7 +57,7 @@ from raft_engine.core.events import (
 )
 from raft_engine.core.stalling import ran_ms
 from raft_engine.errors import Fatal
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.batching import Batching
 from raft_engine.runtime.busy_polling import BusyPolling

@@ -43,8 +43,8 @@ from raft_engine.config import Config
 from raft_engine.core.commands import SendSnapshotChunk
 from raft_engine.core.events import Event, SnapshotOpened, SnapshotSendFailed
 from raft_engine.errors import SnapshotDeferred, StorageError, StorageFailed
-from raft_engine.kv.file_transfer import HeldDatabase
-from raft_engine.kv.reserved_file import OfferedFile
+from raft_engine.kv.disk.file_transfer import HeldDatabase
+from raft_engine.kv.disk.reserved_file import OfferedFile
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.snapshot_pacing import Pace

@@ -24,7 +24,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from raft_engine.common.pacer import DEMAND
+from raft_engine.common.system.pacer import DEMAND
 from raft_engine.config import Config
 
 CHUNK_BYTES_MIN: Final = 128 * 1024

@@ -12,10 +12,10 @@ import asyncio
 from collections.abc import Mapping
 from urllib.parse import urlsplit
 
-from raft_engine.common.hosts import is_ip_address, is_loopback
-from raft_engine.common.lookups import FIRST_LOOKUP_S, awaited_addresses_of
+from raft_engine.common.net.hosts import is_ip_address, is_loopback
+from raft_engine.common.net.lookups import FIRST_LOOKUP_S, awaited_addresses_of
 from raft_engine.management.protocol.access import host_name
-from raft_engine.node_config import NodeConfig
+from raft_engine.server.node_config import NodeConfig
 from raft_engine.transport.dual_stack import ANY_IPV4, Ipv4, is_any_ipv6
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.common.certificates import utc
-from raft_engine.common.deployment import command_line
+from raft_engine.common.settings.deployment import command_line
 from raft_engine.common.tls import TlsFileError
 from raft_engine.errors import ConfigError
 from raft_engine.server.certificate_alarms import alarms_of, why_worse

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
-from raft_engine.common.file_stamp import Stamp, stamp_of
-from raft_engine.common.threads import Workers, in_daemon_thread
+from raft_engine.common.system.file_stamp import Stamp, stamp_of
+from raft_engine.common.system.threads import Workers, in_daemon_thread
 from raft_engine.errors import ConfigError
 
 T = TypeVar("T")

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.tasks import Tasks
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.common.system.tasks import Tasks
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.disk.node_store import check_closed_store, open_node_store
+from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
 from raft_engine.kv.memory_store import MemoryStore
-from raft_engine.kv.node_store import check_closed_store, open_node_store
-from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.recent import ChangeWindow
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION

@@ -21,7 +21,7 @@ import msgspec
 
 from raft_engine import __version__, is_compiled
 from raft_engine.api.raft import Raft
-from raft_engine.common.threads import in_daemon_thread, in_thread, release_threads
+from raft_engine.common.system.threads import in_daemon_thread, in_thread, release_threads
 from raft_engine.kv.expiry import ExpiryCounts
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
@@ -30,10 +30,10 @@ from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.control import Application
-from raft_engine.node_config import NodeConfig, settings_by_name, why_not_reached
 from raft_engine.server.address_warnings import address_warnings
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import CertificateWatch, load_in_thread
+from raft_engine.server.node_config import NodeConfig, settings_by_name, why_not_reached
 from raft_engine.server.scrub import Scrub
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.server.token_file import TokenFile

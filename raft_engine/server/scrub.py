@@ -52,10 +52,10 @@ import msgspec
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, differing_parts, hashes_own_snapshot, in_parts
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.digests import MARK_DATA, Digest
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.member import Member, OlderMemberError
 from raft_engine.server.damage_watch import UNVERIFIED, DamageWatch

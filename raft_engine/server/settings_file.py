@@ -16,13 +16,13 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.class_setting import CLASS_SETTING
-from raft_engine.common.deployment import command_line
-from raft_engine.common.node_toml import parse_node_toml
-from raft_engine.common.text import read_text
+from raft_engine.common.settings.class_setting import CLASS_SETTING
+from raft_engine.common.settings.deployment import command_line
+from raft_engine.common.settings.node_toml import parse_node_toml
+from raft_engine.common.texts.text import read_text
 from raft_engine.errors import ConfigError
-from raft_engine.node_config import NodeConfig, TokensSettingError, load_node_config
 from raft_engine.server.file_watch import FileWatch
+from raft_engine.server.node_config import NodeConfig, TokensSettingError, load_node_config
 from raft_engine.types.metrics import Alarm
 
 logger = logging.getLogger("raft_engine.node")

@@ -9,8 +9,8 @@ import msgspec
 
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import Token
-from raft_engine.node_config import TOKENS_EXPOSED, NodeConfig, read_tokens
 from raft_engine.server.file_watch import FileWatch
+from raft_engine.server.node_config import TOKENS_EXPOSED, NodeConfig, read_tokens
 from raft_engine.types.metrics import Alarm
 
 logger = logging.getLogger("raft_engine.node")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.system.tasks import wait_set
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.runtime.metrics_watch import MetricsWatch
 from raft_engine.types.metrics import RaftMetrics, ServerState

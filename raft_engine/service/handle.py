@@ -17,7 +17,7 @@ from raft_engine.api.arguments import number
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.api.session import Session
-from raft_engine.common.threads import in_daemon_thread
+from raft_engine.common.system.threads import in_daemon_thread
 from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, Stopped, refused
 from raft_engine.runtime.cross_thread import check_process
 from raft_engine.service.engine_thread import EngineThread

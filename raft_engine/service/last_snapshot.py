@@ -27,7 +27,7 @@ from typing import Final
 from raft_engine.api.exactly_once import ExactlyOnce, prefixed
 from raft_engine.api.raft import Raft
 from raft_engine.api.running_engine import RunningEngine
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import RaftError, SnapshotDeferred
 from raft_engine.service.state_machine import ServedMachine, ServiceMachine
 from raft_engine.storage.interface import DurableStateMachine, MayTakeLong, NeedsThread, StateMachine

@@ -11,12 +11,12 @@ from collections.abc import Collection, Mapping
 from itertools import takewhile
 from pathlib import Path
 
-from raft_engine.common.threads import in_daemon_thread
+from raft_engine.common.system.threads import in_daemon_thread
 from raft_engine.config import Config
 from raft_engine.errors import Damaged, Fatal, StorageFailed, WrongDirectory
 from raft_engine.lifecycle.retries import STAY_HINT, StateMachineFullError, is_disk_full, stays_on_full_disk
-from raft_engine.node_config import SCRUB_INTERVAL_S, NodeConfig
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import SCRUB_INTERVAL_S, NodeConfig
 from raft_engine.service.addresses import add_management_addresses, differing_addresses
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft

@@ -9,7 +9,7 @@ from types import FunctionType, ModuleType
 from raft_engine.api.backup import kind_of
 from raft_engine.api.exactly_once import ExactlyOnce
 from raft_engine.common.source_hash import hash_of_source
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE as STORE_NAME_IN_BACKUPS

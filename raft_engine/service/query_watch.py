@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
-from raft_engine.common.tasks import settle, wait_set
+from raft_engine.common.system.tasks import settle, wait_set
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.state_machine import InThread, ServiceMachine
 from raft_engine.types.ids import NodeId

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.api.backup import kind_of
-from raft_engine.common import class_setting
-from raft_engine.common.class_setting import CLASS_OPTION, CLASS_SETTING, why_no_class_name
+from raft_engine.common.settings import class_setting
+from raft_engine.common.settings.class_setting import CLASS_OPTION, CLASS_SETTING, why_no_class_name
 from raft_engine.errors import ConfigError
 from raft_engine.lifecycle.class_guard import Served, has_entries, last_served, other_class_error, record_class
 from raft_engine.lifecycle.kind_guard import check_kind
-from raft_engine.node_config import NodeConfig
+from raft_engine.server.node_config import NodeConfig
 from raft_engine.service.host import ApplicationHost
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.state_machine import MachineSource, ServiceMachine

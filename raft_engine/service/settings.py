@@ -7,11 +7,11 @@ from pathlib import Path
 
 import msgspec
 
-from raft_engine.common.hosts import is_ip_address
+from raft_engine.common.net.hosts import is_ip_address
 from raft_engine.config import Config
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import host_name
-from raft_engine.node_config import (
+from raft_engine.server.node_config import (
     SCRUB_INTERVAL_S,
     NodeConfig,
     check_dual_stack,
@@ -22,7 +22,7 @@ from raft_engine.node_config import (
     read_tls,
     setting_path,
 )
-from raft_engine.node_exposure import reach_in_words
+from raft_engine.server.node_exposure import reach_in_words
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress

@@ -24,7 +24,7 @@ from time import monotonic
 from typing import Any, Generic, TypeVar, cast
 
 from raft_engine.api.exactly_once import ExactlyOnce, prefixed
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX, OperatorKeys, is_operator_entry

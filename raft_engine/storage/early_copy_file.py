@@ -18,10 +18,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raft_engine.common.durable import WRITE_BEHIND_BYTES
-from raft_engine.common.file_stamp import Stamp, stamp_of
 from raft_engine.common.limits import EARLY_COPY_RESERVE_BYTES
-from raft_engine.common.quantities import human_bytes
+from raft_engine.common.system.durable import WRITE_BEHIND_BYTES
+from raft_engine.common.system.file_stamp import Stamp, stamp_of
+from raft_engine.common.texts.quantities import human_bytes
 from raft_engine.errors import StorageError
 from raft_engine.storage.file_hash import file_hash
 from raft_engine.storage.files import Files, open_file

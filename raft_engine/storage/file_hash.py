@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from raft_engine.common.pacer import RebuildPacer, paced
 from raft_engine.common.quick_hash import QuickHash
+from raft_engine.common.system.pacer import RebuildPacer, paced
 
 _STEP_BYTES: Final = 1024 * 1024
 

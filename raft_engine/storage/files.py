@@ -19,8 +19,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common.durable import drop_cache, write_behind
-from raft_engine.common.forks import close_in_children
+from raft_engine.common.system.durable import drop_cache, write_behind
+from raft_engine.common.system.forks import close_in_children
 from raft_engine.errors import StorageFailed
 from raft_engine.storage.creation_time import created_at
 from raft_engine.storage.disk_calls import DiskCall

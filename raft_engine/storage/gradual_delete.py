@@ -11,8 +11,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common.cleanup import on_error
-from raft_engine.common.pacer import Pacer, paced
+from raft_engine.common.system.cleanup import on_error
+from raft_engine.common.system.pacer import Pacer, paced
 from raft_engine.storage.files import Files
 
 STEP_BYTES: Final = 8 * 1024 * 1024

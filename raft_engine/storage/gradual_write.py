@@ -15,8 +15,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from raft_engine.common.durable import write_behind
-from raft_engine.common.pacer import Pacer
+from raft_engine.common.system.durable import write_behind
+from raft_engine.common.system.pacer import Pacer
 from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.storage.files import SyncError
 

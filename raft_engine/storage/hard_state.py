@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict
 
-from raft_engine.common.cleanup import on_error
+from raft_engine.common.system.cleanup import on_error
 from raft_engine.storage.decoding import decoding
 from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT

@@ -11,7 +11,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common.deployment import here
+from raft_engine.common.settings.deployment import here
 from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.types.hints import Hint, HintStep, run, steps_of
 

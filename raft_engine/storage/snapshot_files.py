@@ -28,8 +28,8 @@ from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 import msgspec
 
-from raft_engine.common.cleanup import on_error
-from raft_engine.common.durable import WRITE_BEHIND_BYTES
+from raft_engine.common.system.cleanup import on_error
+from raft_engine.common.system.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, SnapshotDeferred, StorageError
 from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.disk_calls import RecordedFiles

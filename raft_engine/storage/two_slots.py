@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.cleanup import on_error
+from raft_engine.common.system.cleanup import on_error
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.files import Files
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT

@@ -10,10 +10,10 @@ from collections import deque
 from typing import Final
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.config import Config
 from raft_engine.errors import RaftError
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.log.segment_log import SEGMENT_BYTES

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.system.tasks import wait_set
 from raft_engine.errors import Refused
 from raft_engine.kv.commands import BadCommand, Command, decode_command
 from raft_engine.kv.growth import Growth, adds_record, growth_of, only_adds_result

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, TypeVar
 from raft_engine.api.raft import Raft
 from raft_engine.common.backup_record import RECORD_KEY, decode_record
 from raft_engine.common.run_record import LOCK_KEY, Holder, decode_holder
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.commands import Command, decode_command
 from raft_engine.kv.store import KeyValueStore

@@ -16,9 +16,9 @@ import socket
 from collections.abc import Callable
 from typing import Any, Final
 
-from raft_engine.common.forks import close_in_children
-from raft_engine.common.lookups import awaited_addresses_of
-from raft_engine.common.tasks import Tasks
+from raft_engine.common.net.lookups import awaited_addresses_of
+from raft_engine.common.system.forks import close_in_children
+from raft_engine.common.system.tasks import Tasks
 from raft_engine.transport.dual_stack import ANY_IPV4, DualStack, Ipv4, is_any_ipv6
 from raft_engine.transport.reporting import LogOnce, logger
 

@@ -8,7 +8,7 @@ import asyncio
 import functools
 import math
 
-from raft_engine.common.tasks import settle
+from raft_engine.common.system.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.connecting import connect, locate

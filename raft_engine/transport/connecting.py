@@ -11,10 +11,10 @@ import ssl
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
-from raft_engine.common.awaited_sockets import first_to_connect
 from raft_engine.common.certificates import Certificate
-from raft_engine.common.lookups import awaited_addresses_of
-from raft_engine.common.tasks import settle
+from raft_engine.common.net.awaited_sockets import first_to_connect
+from raft_engine.common.net.lookups import awaited_addresses_of
+from raft_engine.common.system.tasks import settle
 from raft_engine.common.tls import Explanation, explain, node_name
 from raft_engine.errors import TransportError
 from raft_engine.transport.connection import Connection, split_address

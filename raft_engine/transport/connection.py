@@ -21,7 +21,7 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Final, cast
 
 from raft_engine.common.certificates import Certificate
-from raft_engine.common.forks import close_in_children
+from raft_engine.common.system.forks import close_in_children
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import LENGTH, without_entries
 from raft_engine.transport.tls import end_sending

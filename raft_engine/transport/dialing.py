@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.tasks import settle
+from raft_engine.common.system.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import FRAME_BYTES_MAX, FrameWriter
 from raft_engine.transport.connecting import DistrustError, NoTlsError, connect, locate

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from raft_engine.common.tasks import settle
+from raft_engine.common.system.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import FRAME_BYTES_MAX, WIRE_VERSION
 from raft_engine.transport.connecting import connect, locate

@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.tasks import Tasks
+from raft_engine.common.system.tasks import Tasks
 from raft_engine.errors import TransportError
 from raft_engine.transport.accept_loop import Acceptor
 from raft_engine.transport.bootstrap import identify_peer

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.system.tasks import wait_set
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.dialing import Link
 from raft_engine.transport.listener import Listener

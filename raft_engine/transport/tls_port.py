@@ -23,7 +23,7 @@ from typing import Final, cast
 
 import msgspec
 
-from raft_engine.common.networks import network_of
+from raft_engine.common.net.networks import network_of
 from raft_engine.transport.handshake_scheduler import SILENT_S, HandshakeTurns
 from raft_engine.transport.tls import TlsLayer, end_sending
 

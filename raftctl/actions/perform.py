@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, NoReturn, TypeVar
 
 import msgspec
 
-from raft_engine.common.progress import ProgressBar
+from raft_engine.common.texts.progress import ProgressBar
 from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.actions.roles import ROLES, check_role

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
-from raft_engine.common.hosts import is_loopback
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
+from raft_engine.common.net.hosts import is_loopback
 from raftctl.advice import DIR, FILE, Advice, Command, Hint, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import link_obstacles

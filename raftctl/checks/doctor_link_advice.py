@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import urlsplit
 
-from raft_engine.common.hosts import is_ip_address, is_loopback
+from raft_engine.common.net.hosts import is_ip_address, is_loopback
 from raftctl.advice import Advice
 from raftctl.cluster.observation import Observation
 from raftctl.text import node_list

@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.certificates import seconds
-from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.limits import LAG_MAX
+from raft_engine.common.settings.deployment import SHIPPED
 from raftctl.advice import NODE, URL, Advice, Command, EngineCommand, Hint, Placeholder
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import to_check_dns, to_check_link

@@ -14,8 +14,8 @@ import json
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.installer.settings import PER_NODE
+from raft_engine.common.settings.deployment import SHIPPED
 from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster import pods

@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from raft_engine.common.limits import LAG_MAX
-from raft_engine.common.wording import voter_sets
+from raft_engine.common.texts.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, finding, held_lock
 from raftctl.checks.limits import CONTACT_MS_MIN

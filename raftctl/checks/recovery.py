@@ -25,7 +25,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.deployment import Deployment
+from raft_engine.common.settings.deployment import Deployment
 from raft_engine.common.start_position import has_predecessor
 from raftctl.advice import FILE, Advice, Command, EngineCommand, Placeholder
 from raftctl.checks.findings import Finding, finding, unknown

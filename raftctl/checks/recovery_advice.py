@@ -37,7 +37,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.common.deployment import SHIPPED
+from raft_engine.common.settings.deployment import SHIPPED
 from raftctl.advice import FILE, HOST, REPORT, URL, Advice, Command, EngineCommand, Hint, Step, see
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.space_advice import to_purge_full_disk

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from typing import Final
 
 from raft_engine.common.limits import LAG_MAX
-from raft_engine.common.wording import to_make_space
+from raft_engine.common.texts.wording import to_make_space
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, finding, warning
 from raftctl.checks.leader_fitness import lasting_fault

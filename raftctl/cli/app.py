@@ -136,7 +136,8 @@ def _handler_of(path: str) -> Callable[..., None] | None:
 
 def _function_of(path: str) -> Any:
     """Import the function of the command at `path`."""
-    return pkgutil.resolve_name(f"raftctl.commands.{COMMANDS[path].function.replace('.', ':')}")
+    module, _, function = COMMANDS[path].function.rpartition(".")
+    return pkgutil.resolve_name(f"raftctl.commands.{module}:{function}")
 
 
 def _group(path: str, function: Callable[..., None] | None) -> LazyGroup:

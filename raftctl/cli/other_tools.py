@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.common.service_layout import SERVICE
+from raft_engine.common.settings.service_layout import SERVICE
 from raftctl.advice import FILE, HOST, KEY, NAME, NODE, RUN, URL, Advice, Command, OtherCommand, Placeholder, see
 from raftctl.command_table import FOR_KEYS
 

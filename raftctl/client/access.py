@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Generic, NamedTuple, TypeVar
 
-from raft_engine.common.file_stamp import Stamp, stamp_of
+from raft_engine.common.system.file_stamp import Stamp, stamp_of
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import LoadedTls, load_tls
 from raftctl.config.settings import read_token

@@ -11,7 +11,7 @@ import httpcore
 import httpx
 from httpcore._backends.sync import SyncStream
 
-from raft_engine.common.sockets import open_socket
+from raft_engine.common.net.sockets import open_socket
 
 
 class _Backend(httpcore.SyncBackend):

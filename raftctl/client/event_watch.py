@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.wording import voter_sets
+from raft_engine.common.texts.wording import voter_sets
 from raftctl.client.interface import ClusterClient
 from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster.wording import replication_state

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from raft_engine.common.sockets import open_socket
+from raft_engine.common.net.sockets import open_socket
 from raftctl.config.endpoint_url import host_and_port
 
 

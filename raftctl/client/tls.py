@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificate
-from raft_engine.common.hosts import is_ip_address, is_loopback
+from raft_engine.common.net.hosts import is_ip_address, is_loopback
 from raft_engine.common.tls import Credentials, Explanation, TlsFileError, client_context, explain, read_credentials
 from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.client.http_types import NO_TLS_FILES, Tls

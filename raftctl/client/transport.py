@@ -21,7 +21,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from raft_engine.common.lookups import SlowLookupError, wait_for_first_lookup, why_unresolved
+from raft_engine.common.net.lookups import SlowLookupError, wait_for_first_lookup, why_unresolved
 from raftctl.client.http_types import REPLY_BYTES_MAX, Reply
 from raftctl.client.proxy import proxy_for
 from raftctl.config.endpoint_url import host_and_port

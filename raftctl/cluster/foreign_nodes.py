@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
-from raft_engine.common.deployment import SAVED_KEYS
-from raft_engine.common.service_layout import SERVICE_DATA
+from raft_engine.common.settings.deployment import SAVED_KEYS
+from raft_engine.common.settings.service_layout import SERVICE_DATA
 from raftctl.advice import DIR, FILE, NAME, Advice, Command, EngineCommand
 from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.sites import site_of

@@ -12,11 +12,11 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.alarm_codes import exclusion
-from raft_engine.common.deployment import Deployment
 from raft_engine.common.entry_waits import own_position
 from raft_engine.common.key_groups import KeyGroup
 from raft_engine.common.run_record import RunSummary
-from raft_engine.common.token_lines import TokenLine, client_of
+from raft_engine.common.settings.deployment import Deployment
+from raft_engine.common.settings.token_lines import TokenLine, client_of
 from raftctl.cluster.node_hints import Hinted
 from raftctl.cluster.released_hints import split_detail
 from raftctl.cluster.states import Flow, State

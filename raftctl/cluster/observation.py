@@ -29,7 +29,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.hosts import is_ip_address
+from raft_engine.common.net.hosts import is_ip_address
 from raft_engine.common.succession import is_prompt
 from raftctl.advice import NO_ADVICE, Advice
 from raftctl.cluster.majority import majority

@@ -6,8 +6,8 @@ import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from raft_engine.common.deployment import SHIPPED, Deployment
-from raft_engine.common.service_layout import SERVICE
+from raft_engine.common.settings.deployment import SHIPPED, Deployment
+from raft_engine.common.settings.service_layout import SERVICE
 from raftctl.advice import Advice, Command, OtherCommand, Words
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.pods import RECOVER, Pod, pod_at

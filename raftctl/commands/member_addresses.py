@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.tls import with_https
-from raftctl.actions.new_cluster import ask_again, may_be_starting
+from raftctl.actions.recovery.new_cluster import ask_again, may_be_starting
 from raftctl.actions.settling import Starting
 from raftctl.advice import Advice
 from raftctl.client.cluster_client import HttpClusterClient

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.common.quantities import DURATION_HINT, seconds
+from raft_engine.common.texts.quantities import DURATION_HINT, seconds
 from raftctl.errors import CtlError
 
 _LONGEST_S: Final = 1e9

@@ -6,7 +6,7 @@ import ipaddress
 import re
 from typing import Final
 
-from raft_engine.common.hosts import host_named, is_loopback
+from raft_engine.common.net.hosts import host_named, is_loopback
 from raftctl.errors import CtlError, usage
 
 MANAGEMENT_PORT: Final = 9101

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raft_engine.common.durable import keep_attributes, sync_directory
+from raft_engine.common.system.durable import keep_attributes, sync_directory
 from raftctl.config.warning import warn
 
 _CANNOT_REPLACE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from raft_engine.common.quantities import whole_number
+from raft_engine.common.texts.quantities import whole_number
 from raftctl.advice import see
 from raftctl.errors import CtlError, usage
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import platformdirs
 
-from raft_engine.common.paths import expand
+from raft_engine.common.system.paths import expand
 from raftctl.config.environment import variable
 from raftctl.errors import CtlError
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from raft_engine.common import text as common
-from raft_engine.common.quantities import human_bytes
+from raft_engine.common.texts import text as common
+from raft_engine.common.texts.quantities import human_bytes
 from raftctl.advice import Hint
 from raftctl.errors import CtlError, usage
 

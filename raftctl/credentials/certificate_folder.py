@@ -28,10 +28,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificates
-from raft_engine.common.hosts import is_domain
 from raft_engine.common.installer.clients import NEW_BELOW, REVOKED
+from raft_engine.common.net.hosts import is_domain
+from raft_engine.common.settings.token_lines import TokenLine, owner_of
 from raft_engine.common.tls import is_about_another_key, read_credentials
-from raft_engine.common.token_lines import TokenLine, owner_of
 from raftctl.advice import NAME, Advice, Command, Hint
 from raftctl.config.environment import variable
 from raftctl.config.locking import exclusive

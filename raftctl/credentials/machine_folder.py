@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 
 import tomlkit
 
-from raft_engine.common.class_setting import CLASS_SETTING
-from raft_engine.common.hosts import is_loopback
 from raft_engine.common.installer.settings import PER_NODE, TUNING, parse_settings, with_settings
-from raft_engine.common.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
-from raft_engine.common.text import read_text
+from raft_engine.common.net.hosts import is_loopback
+from raft_engine.common.settings.class_setting import CLASS_SETTING
+from raft_engine.common.settings.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
+from raft_engine.common.texts.text import read_text
 from raftctl.advice import Advice
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, machine_host
 from raftctl.errors import CtlError, usage

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raft_engine.common.durable import sync_directory
+from raft_engine.common.system.durable import sync_directory
 from raftctl import signals
 from raftctl.advice import Hint
 from raftctl.config.locking import inherit, write_synced

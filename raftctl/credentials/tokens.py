@@ -17,8 +17,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raft_engine.common.text import UnreadableTextError, read_text
-from raft_engine.common.token_lines import (
+from raft_engine.common.settings.token_lines import (
     ID_DIGITS,
     ROLES,
     TokenLine,
@@ -27,6 +26,7 @@ from raft_engine.common.token_lines import (
     owner_of,
     parse_line,
 )
+from raft_engine.common.texts.text import UnreadableTextError, read_text
 from raftctl.errors import CtlError, usage
 from raftctl.text import typed_bytes
 

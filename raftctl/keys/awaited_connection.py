@@ -10,9 +10,9 @@ from typing import Any, Final, cast
 
 import httpcore
 
-from raft_engine.common.awaited_sockets import first_to_connect
-from raft_engine.common.lookups import awaited_addresses_of
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.net.awaited_sockets import first_to_connect
+from raft_engine.common.net.lookups import awaited_addresses_of
+from raft_engine.common.system.tasks import wait_set
 from raftctl.client.connector import connect_errors, new_async_pool
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import check_coding

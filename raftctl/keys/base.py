@@ -11,7 +11,7 @@ from typing import ClassVar, Self
 
 import msgspec
 
-from raft_engine.common.endpoint_urls import endpoint_urls
+from raft_engine.common.net.endpoint_urls import endpoint_urls
 from raft_engine.errors import ConfigError
 from raftctl.client.access import Access, FromFiles
 from raftctl.client.http_types import Tls

@@ -11,8 +11,8 @@ from typing import Any, Final
 import httpcore
 from httpcore._backends.sync import SyncStream
 
-from raft_engine.common.lookups import addresses_of
-from raft_engine.common.sockets import connect_to
+from raft_engine.common.net.lookups import addresses_of
+from raft_engine.common.net.sockets import connect_to
 from raftctl.client.connector import connect_errors, new_pool
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import check_coding

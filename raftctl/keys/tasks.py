@@ -8,8 +8,8 @@ import time
 from collections.abc import AsyncGenerator, Coroutine
 from typing import Any, NamedTuple, TypeVar
 
-from raft_engine.common.forks import PerProcess
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.system.forks import PerProcess
+from raft_engine.common.system.tasks import wait_set
 from raftctl.client.http_types import Reply
 from raftctl.keys.awaited_connection import AwaitedConnection
 from raftctl.keys.connections import Exchange, IdleConnections

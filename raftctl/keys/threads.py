@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Gene
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar, cast
 
-from raft_engine.common.forks import PerProcess
+from raft_engine.common.system.forks import PerProcess
 from raftctl.client.http_types import Reply
 from raftctl.keys.connections import Exchange, IdleConnections
 from raftctl.keys.driver import Attempt, Event, Task

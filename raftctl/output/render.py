@@ -10,8 +10,8 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, TextIO
 
-from raft_engine.common.deployment import SHIPPED
-from raft_engine.common.progress import ProgressBar
+from raft_engine.common.settings.deployment import SHIPPED
+from raft_engine.common.texts.progress import ProgressBar
 from raftctl import signals
 from raftctl.advice import Advice, Command, Hint, Labelled, TypedCommand
 from raftctl.cluster.sites import Site

@@ -53,8 +53,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raft_engine.common.durable import sync_directory
 from raft_engine.common.run_record import RunProgress
+from raft_engine.common.system.durable import sync_directory
 from raftctl.advice import NO_ADVICE, RUN, Advice, Command, see
 from raftctl.config.locking import exclusive, replace_file, write_synced
 from raftctl.config.paths import state_path

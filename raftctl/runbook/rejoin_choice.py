@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.actions.digest_wait import await_digests
+from raftctl.actions.reports.digest_wait import await_digests
 from raftctl.advice import Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.recovery_advice import for_needed_voter, has_lost_vote

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.common.progress import ProgressBar
+from raft_engine.common.texts.progress import ProgressBar
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow

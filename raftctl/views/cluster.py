@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from raft_engine.common.hosts import is_loopback
+from raft_engine.common.net.hosts import is_loopback
 from raft_engine.common.run_record import RunSummary
 from raftctl.advice import Advice, Command, Labelled
 from raftctl.checks.advice import workable

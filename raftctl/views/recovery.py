@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raft_engine.common.deployment import SHIPPED, Deployment
-from raft_engine.common.service_layout import SERVICE_DATA, SERVICE_USER
+from raft_engine.common.settings.deployment import SHIPPED, Deployment
+from raft_engine.common.settings.service_layout import SERVICE_DATA, SERVICE_USER
 from raftctl.advice import DIR, Advice, Command, EngineCommand, Labelled
 from raftctl.checks.recovery import Choice, Report
 from raftctl.cluster.majority import majority

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.wording import voter_sets
+from raft_engine.common.texts.wording import voter_sets
 from raftctl.checks.health import health_of
 from raftctl.cluster.client_load import Load
 from raftctl.cluster.models import NodeStatus, index_of

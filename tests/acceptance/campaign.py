@@ -30,7 +30,7 @@ from typing import Any, Final
 
 import httpx
 
-from raft_engine.kv.disk_store import newest_file
+from raft_engine.kv.disk.disk_store import newest_file
 from tests.acceptance.cluster import QUICK, Cluster, Node
 from tests.acceptance.ledger import Ledger
 from tests.acceptance.mounts import failing_calls, injected, leaving_free, may_inject, mounted

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftctl.actions.backup_file import BackupFile
+from raftctl.actions.backups.backup_file import BackupFile
 from tests.acceptance.cluster import QUICK, Cluster, Load, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.lived_in import LivedIn

@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from raftctl.actions.process_tree import ProcessTree
+from raftctl.supervisor.process_tree import ProcessTree
 from tests.interactive_shell import CTRL_C, DEFAULT_SIGNALS, InteractiveShell
 from tests.polling import DEADLINE_S, wait_until
 

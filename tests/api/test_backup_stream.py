@@ -12,8 +12,8 @@ import pytest
 from raft_engine.api import backup_stream
 from raft_engine.api.backup_stream import BackupStream, PartGoneError
 from raft_engine.errors import Damaged, StorageError
-from raft_engine.kv import open_views
-from raft_engine.kv.disk_store import DiskStore, newest_file
+from raft_engine.kv.disk import open_views
+from raft_engine.kv.disk.disk_store import DiskStore, newest_file
 from raft_engine.kv.stream import decode_state
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.storage.files import Files

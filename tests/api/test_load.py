@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from raft_engine.api.raft import Raft
-from raft_engine.kv import layer_writer
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.database import Database
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk import layer_writer
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.sqlite.database import Database
 from raft_engine.types.entry import Entry
 from raft_engine.types.messages import AppendRequest
 from tests.runtime.cluster import Cluster, Words

@@ -83,7 +83,7 @@ PARTS = {
                 "tests/raftctl/runbook/test_",
                 "runbook_framework runbook_planning runbook_succession runbook_resuming runbook_lock repeated_runs",
             ),
-            "tests/raftctl/commands/test_runs.py",
+            "tests/raftctl/commands/operate/test_runs.py",
         ],
     ),
     "locks": Part(

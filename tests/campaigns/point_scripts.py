@@ -5,7 +5,7 @@ after the last durable entry, whatever was purged or was being installed.
 See `runtime/durable_points.py`.
 
 The scripts for checkpoint snapshots use a model in place of the SQLite store, and
-`tests/kv/test_file_transfer.py` checks the syncs of the real store.
+`tests/kv/disk/test_file_transfer.py` checks the syncs of the real store.
 """
 
 from __future__ import annotations

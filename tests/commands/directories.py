@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 
 from raft_engine.kv.commands import Check, Delete, Put, encode_operations, encode_put
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.testing.storage_cases.given import log_id, stored, write
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term

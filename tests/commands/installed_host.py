@@ -20,7 +20,7 @@ from raft_engine.common.installer.install import install
 from raft_engine.common.installer.machine import Request
 from raft_engine.common.installer.settings import parse_settings
 from raft_engine.errors import ConfigError
-from raft_engine.node_config import load_node_config
+from raft_engine.server.node_config import load_node_config
 from raft_engine.storage.identity import Identity, encode_identity
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client
 from raftctl.credentials.machine_folder import Machine

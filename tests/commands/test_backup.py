@@ -14,7 +14,7 @@ from raft_engine.kv.commands import Put, encode_operations
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.storage_cases.given import write
 from raft_engine.types.ids import NodeId
-from raftctl.actions.backup_file import BackupFile, Row
+from raftctl.actions.backups.backup_file import BackupFile, Row
 from tests.commands.directories import LAST, contents, damage, entry, first_segment
 from tests.storage.data_dirs import started
 

@@ -19,7 +19,7 @@ from raft_engine.common.installer.machine import InstallError, Request
 from raft_engine.common.installer.settings import parse_settings
 from raft_engine.errors import WrongDirectory
 from raft_engine.lifecycle.class_guard import Served, last_served, record_class
-from raft_engine.node_config import load_node_config
+from raft_engine.server.node_config import load_node_config
 from raft_engine.server.settings_file import SettingsFile
 from raftctl.credentials.machine_folder import Machine, settings_of, with_tuning
 from tests.commands.installed_host import Host, append

@@ -13,7 +13,7 @@ import pytest
 
 from raft_engine.commands.directory import check_usable
 from raft_engine.errors import StorageFailed, WrongDirectory
-from raft_engine.node_config import NodeConfig, load_node_config
+from raft_engine.server.node_config import NodeConfig, load_node_config
 from tests.commands.directories import contents
 
 

@@ -17,7 +17,7 @@ import pytest
 
 from raft_engine.__main__ import main
 from raft_engine.commands import export
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.testing.storage_cases.given import log_id, stored
 from tests.commands.directories import ENTRIES, damage, first_segment
 from tests.storage.data_dirs import open_dir, remove

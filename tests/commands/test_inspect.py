@@ -16,8 +16,8 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.commands.entries import entry_range
 from raft_engine.commands.text import entry_line
-from raft_engine.common.progress import ProgressBar
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.common.texts.progress import ProgressBar
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.storage_cases.given import stored, write
 from raft_engine.types.entry import EntryKind, make_entry

@@ -21,7 +21,7 @@ from raft_engine.common.installer.clients import unknown_to
 from raft_engine.common.installer.credentials import file_names
 from raft_engine.common.installer.machine import InstallError
 from raft_engine.common.installer.settings import merged, parse_settings, why_invalid, with_settings
-from raft_engine.node_config import load_node_config
+from raft_engine.server.node_config import load_node_config
 from raftctl.credentials.certificate_folder import wanted_client, wanted_node
 from raftctl.runbook.apply.delivery import files_of
 from tests.commands.installed_host import SERVICE, UNITS, Host, append, describe, write_data

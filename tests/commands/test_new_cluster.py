@@ -22,7 +22,7 @@ from raft_engine.common.recovery_plan import EntryId, Lost, RecoveryPlan, Start,
 from raft_engine.common.ttl_keys import FLAG_KEY, record_key
 from raft_engine.errors import TransportError
 from raft_engine.kv.commands import Condition, Delete, encode_delete, encode_operations, encode_put
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.expiry import encode_expiring_put, encode_expiry, encode_renewal, read_records
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.lifecycle import joining

@@ -10,9 +10,9 @@ import tomllib
 
 import pytest
 
-from raft_engine.common.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
-from raft_engine.common.text import UnreadableTextError
-from raft_engine.node_config import load_node_config
+from raft_engine.common.settings.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
+from raft_engine.common.texts.text import UnreadableTextError
+from raft_engine.server.node_config import load_node_config
 from raftctl.credentials.machine_folder import Machine
 from raftctl.runbook.apply import delivery
 from raftctl.runbook.drivers import ssh

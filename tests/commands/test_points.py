@@ -15,9 +15,9 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.node_store import open_node_store
-from raft_engine.kv.offline_store import KEY_VALUE_STATE
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.disk.node_store import open_node_store
+from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import decode_state
 from raft_engine.lifecycle.new_cluster import Site, begin_with_backup
 from raft_engine.lifecycle.offline_backup import save_offline
@@ -30,7 +30,7 @@ from raft_engine.storage.log_reading import newest_snapshot
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.membership import NodeAddress
-from raftctl.actions.backup_file import BackupFile
+from raftctl.actions.backups.backup_file import BackupFile
 from raftctl.checks.recovery import choose, read_report
 from tests.kv.database_files import execute
 from tests.polling import wait_until
@@ -97,7 +97,7 @@ def test_a_database_with_page_checksums_opens_with_its_write_ahead_log(copy_of, 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "applied", "last"), ENDS)
 def test_the_database_of_an_earlier_release_is_converted(copy_of, monkeypatch, name, applied, last):
-    monkeypatch.setattr("raft_engine.kv.layer_writer.IDLE_S", 0.01)
+    monkeypatch.setattr("raft_engine.kv.disk.layer_writer.IDLE_S", 0.01)
     path = copy_of(name)
     with closing(opened(path)) as node, closing(open_node_store(node)) as store:
         restore_node(node.log, node.snapshots, store)

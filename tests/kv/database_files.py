@@ -10,7 +10,7 @@ from unittest import mock
 
 import apsw
 
-from raft_engine.kv import connections
+from raft_engine.kv.sqlite import connections
 
 PAGE_BYTES = 4096
 

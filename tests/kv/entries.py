@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 from raft_engine.kv.commands import Delete, Put, Result, encode_delete, encode_operations, encode_put
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.types.entry import Entry, EntryKind, make_entry

@@ -8,9 +8,10 @@ from contextlib import closing
 import pytest
 
 from raft_engine.common.ttl_keys import record_key
-from raft_engine.kv import expiring_rows, listing
+from raft_engine.kv import expiring_rows
 from raft_engine.kv.commands import Delete
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk import listing
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
 from raft_engine.kv.memory_store import MemoryStore
 from tests.kv.entries import Log

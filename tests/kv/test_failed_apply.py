@@ -9,10 +9,10 @@ import pytest
 
 from raft_engine.errors import Damaged, RaftError, StorageFailed
 from raft_engine.kv.commands import Check, Put, encode_delete, encode_operations, encode_put
-from raft_engine.kv.database import Database
 from raft_engine.kv.digests import MARK_DATA
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.kv.sqlite.database import Database
 from raft_engine.types.entry import EntryKind
 from tests.kv.entries import contents, entry
 

@@ -8,9 +8,9 @@ import pytest
 
 from raft_engine.errors import Damaged
 from raft_engine.kv.commands import Condition, Delete, Put
-from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.file_transfer import check_database
-from raft_engine.kv.inspection import describe_state_machine
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.disk.file_transfer import check_database
+from raft_engine.kv.disk.inspection import describe_state_machine
 from raft_engine.kv.known_damage import KnownDamage
 from tests.kv.database_files import alter, execute, without_checksums
 from tests.kv.entries import Log, digest

@@ -6,7 +6,7 @@ import pytest
 
 from raft_engine.errors import Stopped
 from raft_engine.kv import read_cache
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.read_cache import NOT_CACHED, ReadCache
 from tests.kv.entries import STORES, Log, new_store
 

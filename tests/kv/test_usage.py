@@ -11,7 +11,7 @@ import pytest
 from raft_engine.common.key_groups import KeyGroup, groups_of
 from raft_engine.kv import usage
 from raft_engine.kv.commands import Delete
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from tests.kv.entries import Log
 

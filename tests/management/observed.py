@@ -8,7 +8,7 @@ from ipaddress import ip_network
 from pathlib import Path
 
 from raft_engine.common.certificates import Certificate
-from raft_engine.common.token_lines import TokenLine
+from raft_engine.common.settings.token_lines import TokenLine
 from raft_engine.management.protocol.access import Security, Token
 from raft_engine.transport.tls_settings import TlsSettings
 from tests.management.class_calls import Client

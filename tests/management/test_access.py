@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from raft_engine.common.token_lines import parse_line, tag_of
+from raft_engine.common.settings.token_lines import parse_line, tag_of
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import Role, Security, Token, allowed_hosts, hash_token, host_name, load_tokens
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS

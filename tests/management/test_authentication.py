@@ -7,7 +7,7 @@ import hashlib
 import pytest
 
 from raft_engine.common.certificates import read_certificates
-from raft_engine.common.networks import network_of
+from raft_engine.common.net.networks import network_of
 from raft_engine.management.authentication import FREE_GUESSES, Authentication
 from raft_engine.management.protocol.access import Role, Security
 from raft_engine.management.protocol.problems import ProblemError

@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from raft_engine.common.certificates import read_certificates
-from raft_engine.common.token_lines import parse_line
+from raft_engine.common.settings.token_lines import parse_line
 from raft_engine.kv.commands import encode_put
 from raft_engine.management import revocation
 from raft_engine.management.authentication import Authentication

@@ -16,7 +16,7 @@ from raft_engine.errors import ConfigError
 from raft_engine.management.authentication import FREE_GUESSES
 from raft_engine.management.protocol.access import allowed_hosts
 from raft_engine.management.protocol.proxies import client_address
-from raft_engine.node_config import load_node_config
+from raft_engine.server.node_config import load_node_config
 from raft_engine.transport.credentials import NodeTls, load_tls
 from tests.browser import chromium
 from tests.certificates import Authority

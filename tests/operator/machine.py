@@ -9,10 +9,10 @@ import shutil
 from raft_engine.errors import RaftError
 from raft_engine.kv.commands import encode_put
 from raft_engine.management.kept_backups import RESUMED_WITHIN_S
-from raft_engine.node_config import load_node_config
 from raft_engine.runtime import log_worker
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.service.served_class import ServedHost
 from raft_engine.storage import early_copy_file

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.metrics import ServerState
-from raftctl.actions.backup_file import BackupFile
+from raftctl.actions.backups.backup_file import BackupFile
 from tests.operator.network import network
 from tests.operator.world import NOTICED_S
 

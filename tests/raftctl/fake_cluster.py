@@ -27,7 +27,7 @@ from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raft_engine.common.ttl_keys import expiring_revisions, record_of
 from raft_engine.management.protocol import schema
 from raftctl import __version__
-from raftctl.actions import survey
+from raftctl.actions.recovery import survey
 from raftctl.client import parallel, transport
 
 Json = dict[str, Any]

@@ -13,7 +13,7 @@ from pathlib import Path
 import httpx
 
 from raft_engine.common.certificates import read_certificates, utc
-from raftctl.commands import doctor
+from raftctl.commands.observe import doctor
 from tests.raftctl.backups import KEYS, backup_of
 from tests.raftctl.fake_cluster import REFUSED, FakeCluster, Json, log_id
 from tests.raftctl.rejoin_cluster import RejoinCluster

@@ -11,11 +11,11 @@ import pytest
 
 from raft_engine import NotYetSupported, Replicated, command, connect, reset_time
 from raft_engine.api.exactly_once import OPEN
-from raft_engine.node_config import load_node_config
 from raft_engine.recipes import member
 from raft_engine.recipes.calling.clock import not_ahead
 from raft_engine.recipes.versions import announcing
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.service.served_class import ServedHost
 from raft_engine.testing.memory_cluster import MemoryCluster
 from tests.server.node_files import Files

@@ -21,7 +21,7 @@ from starlette.routing import Mount, Router
 
 from raft_engine import ConfigError, connect, sync
 from raft_engine.api.call_style import AWAITED, BLOCKING
-from raft_engine.common import lookups
+from raft_engine.common.net import lookups
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.errors import ForwardToLeader, TransportError
 from raft_engine.recipes import Shared

@@ -9,7 +9,7 @@ import pytest
 
 from raft_engine import LockLost, Shared, Stopped
 from raft_engine.api.call_style import BLOCKING
-from raft_engine.common.forks import PerProcess
+from raft_engine.common.system.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, Refused
 from raft_engine.recipes.calling.waiting import GRACE_S
 from raft_engine.recipes.definition.calls import NotYetSupported

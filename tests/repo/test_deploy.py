@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from raft_engine.node_config import load_node_config
+from raft_engine.server.node_config import load_node_config
 from scripts.generate_metrics import example
 from tests.samples import commands, sections
 

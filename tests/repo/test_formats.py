@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.common.backup_record import BackupRecord
-from raft_engine.kv.tables import TABLES
+from raft_engine.kv.sqlite.tables import TABLES
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.identity import Identity
 from raft_engine.storage.log.index import SegmentIndex

@@ -1,4 +1,4 @@
-"""The threads of an engine: raft_engine/common/threads.py."""
+"""The threads of an engine: raft_engine/common/system/threads.py."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from threading import Barrier, Event, Thread
 
 import pytest
 
-from raft_engine.common import threads
-from raft_engine.common.threads import Workers
+from raft_engine.common.system import threads
+from raft_engine.common.system.threads import Workers
 
 
 def test_work_runs_side_by_side_and_returns_its_results():

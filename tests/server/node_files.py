@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.server.settings_file import SettingsFile
 from tests.loopback import TIMING, free_members
 

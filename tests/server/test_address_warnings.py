@@ -9,8 +9,8 @@ import pytest
 
 from raft_engine import open_raft
 from raft_engine.__main__ import main
-from raft_engine.node_config import parse_node_config
 from raft_engine.server.address_warnings import address_warnings
+from raft_engine.server.node_config import parse_node_config
 from raft_engine.types.membership import NodeAddress
 from tests.names import NO_NAME_SERVER
 from tests.polling import DEADLINE_S

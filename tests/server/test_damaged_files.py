@@ -9,9 +9,9 @@ import shutil
 import pytest
 
 from raft_engine.errors import Damaged
-from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.storage.inspect.report import describe
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT
 from raft_engine.types.log_id import LogId

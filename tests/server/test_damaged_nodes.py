@@ -9,7 +9,7 @@ import pytest
 
 from raft_engine.errors import StorageFailed
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.database import Database
+from raft_engine.kv.sqlite.database import Database
 from raft_engine.types.damage import Fitness
 from tests.kv.database_files import flip
 from tests.loopback import copy_running

@@ -13,9 +13,9 @@ from raft_engine import open_raft, sync
 from raft_engine.__main__ import main
 from raft_engine.errors import ConfigError, TransportError
 from raft_engine.management.protocol.access import hash_token
-from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.transport.accept_loop import Acceptor
 from raft_engine.transport.dual_stack import DualStack, Ipv4

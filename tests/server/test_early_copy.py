@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import TransportError
-from raft_engine.kv import open_views, reserved_file
-from raft_engine.kv.database import Pinned
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk import open_views, reserved_file
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.sqlite.database import Pinned
 from raft_engine.lifecycle import early_copy
 from raft_engine.runtime.snapshot_pacing import Pace
 from raft_engine.storage import early_copy_file

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raft_engine.common import pacer
-from raft_engine.kv.database import Pinned
+from raft_engine.common.system import pacer
+from raft_engine.kv.sqlite.database import Pinned
 from raft_engine.server import scrub
 from raft_engine.types.log_id import LogId
 from tests.polling import until

@@ -12,15 +12,15 @@ from raft_engine import BEFORE_LOG, AsyncShared, EntryKind, LogId, open_raft
 from raft_engine.common.recovery_plan import EntryId, RecoveryPlan, Survivor
 from raft_engine.errors import InitializeError, StorageError, WouldLose, WrongDirectory
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.memory_store import MemoryStore
-from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.lifecycle.kind_guard import KIND_FILE
 from raft_engine.lifecycle.new_cluster import Site, begin_with_backup, follow_plan, locked, opened
 from raft_engine.lifecycle.offline_backup import save_offline
-from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.service.host import ApplicationHost
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.served_class import ServedHost

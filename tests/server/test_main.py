@@ -22,9 +22,9 @@ from raft_engine.__main__ import main
 from raft_engine.errors import InitializeError
 from raft_engine.lifecycle.kind_guard import write_kind_mark
 from raft_engine.management.protocol.access import hash_token
-from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.identity import DirectoryGoneError

@@ -1,4 +1,4 @@
-"""The content of node.toml, and the errors for invalid values: raft_engine/node_config.py."""
+"""The content of node.toml, and the errors for invalid values: raft_engine/server/node_config.py."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import Role, hash_token
-from raft_engine.node_config import NodeConfig, load_node_config, why_not_reached
-from raft_engine.node_settings import SETTINGS
+from raft_engine.server.node_config import NodeConfig, load_node_config, why_not_reached
+from raft_engine.server.node_settings import SETTINGS
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.types.ids import NodeId
 from tests.messages import mentions

@@ -10,9 +10,9 @@ from subprocess import PIPE
 
 import pytest
 
-from raft_engine.kv import disk_store
-from raft_engine.kv.database import Pinned
+from raft_engine.kv.disk import disk_store
 from raft_engine.kv.hashing import OverlappedHash
+from raft_engine.kv.sqlite.database import Pinned
 from raft_engine.management.routes import digest as routes
 from raftctl.runbook.steps.source_check import PREPARED_FROM_BYTES
 from tests.polling import until

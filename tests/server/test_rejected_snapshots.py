@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.errors import Damaged
-from raft_engine.kv import disk_store
-from raft_engine.kv.file_transfer import HeldDatabase
+from raft_engine.kv.disk import disk_store
+from raft_engine.kv.disk.file_transfer import HeldDatabase
 from raft_engine.runtime import shipments
 from raft_engine.storage import snapshot_files
 from raft_engine.storage.files import Files
@@ -67,7 +67,7 @@ async def test_a_second_rejection_is_an_alarm_and_a_pause(behind, monkeypatch):
     paused, is_paused = [], shipments.Shipments._is_paused
     monkeypatch.setattr(shipments, "PAUSE_MS", (3_600_000.0,) * 2)
     monkeypatch.setattr(shipments.Shipments, "_is_paused", lambda *both: paused.append(is_paused(*both)) or paused[-1])
-    monkeypatch.setattr("raft_engine.kv.disk_store.check_database", refuse)
+    monkeypatch.setattr("raft_engine.kv.disk.disk_store.check_database", refuse)
     monkeypatch.setattr(snapshot_files, "check_snapshot", refuse)
     await cluster.start(follower)
     await until(lambda: sum(paused) > 2)

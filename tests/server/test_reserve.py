@@ -12,8 +12,8 @@ from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raft_engine.config import Config
 from raft_engine.kv.commands import Delete, encode_operations, encode_put
 from raft_engine.kv.growth import Growth
-from raft_engine.node_config import RESERVE_BYTES
 from raft_engine.server import node as node_module
+from raft_engine.server.node_config import RESERVE_BYTES
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.store_access import reserve, voter_rooms
 from raft_engine.store_access.own_space import purges_automatically, unneeded_upto

@@ -1,10 +1,10 @@
-"""A leader sends the state that it has read at a mark, if that state fits: kv/reserved_file.py."""
+"""A leader sends the state that it has read at a mark, if that state fits: kv/disk/reserved_file.py."""
 
 from __future__ import annotations
 
 import pytest
 
-from raft_engine.kv.database import Pinned
+from raft_engine.kv.sqlite.database import Pinned
 
 pytestmark = pytest.mark.slow
 

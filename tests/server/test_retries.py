@@ -13,10 +13,10 @@ import pytest
 from raft_engine.api.raft import Raft
 from raft_engine.errors import StorageFailed
 from raft_engine.lifecycle import retries
-from raft_engine.node_config import load_node_config
 from raft_engine.recipes import while_leading
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.storage.identity import Copied
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.types.bootstrap import BootstrapState

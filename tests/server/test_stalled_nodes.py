@@ -11,7 +11,7 @@ import pytest
 
 from raft_engine.diagnostics.log_writer import LogWriter
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.database import Database
+from raft_engine.kv.sqlite.database import Database
 from raft_engine.storage.files import Files
 from raft_engine.storage.log.segment_log import SegmentLog
 from tests.polling import until

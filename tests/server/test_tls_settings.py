@@ -14,9 +14,9 @@ from raft_engine.__main__ import main
 from raft_engine.common.certificates import read_certificates
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import Role, hash_token
-from raft_engine.node_config import load_node_config, settings_by_name
-from raft_engine.node_settings import SETTINGS
 from raft_engine.server.certificate_watch import CertificateWatch, load_or_refuse
+from raft_engine.server.node_config import load_node_config, settings_by_name
+from raft_engine.server.node_settings import SETTINGS
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import NodeId
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_node

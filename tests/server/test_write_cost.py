@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from benchmarks.request_cost import cost, puts, three_nodes
-from raft_engine.kv import disk_store
+from raft_engine.kv.disk import disk_store
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.slow

@@ -84,7 +84,7 @@ async def main(entrance, peer_port, port):
     seen = {"before": state()}
 
     from raft_engine import AsyncShared, Shared, open_raft, sync
-    from raft_engine.kv.disk_store import DiskStore
+    from raft_engine.kv.disk.disk_store import DiskStore
 
     tls = {"cert": "certs/node-1.crt", "key": "certs/node-1.key", "ca": "certs/ca.crt"}
     given = {"node_id": 1, "members": {1: f"127.0.0.1:{peer_port}"}, "management": f"127.0.0.1:{port}", "tls": tls}

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from raft_engine import Shared
-from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import load_node_config
 from raft_engine.service.served_class import ServedHost, chosen_class
 
 SHOP = f"{__name__}:Shop"

@@ -1,4 +1,4 @@
-"""Which threads a node uses inside an application: common/threads.py and service/state_machine.py."""
+"""Which threads a node uses inside an application: common/system/threads.py and service/state_machine.py."""
 
 from __future__ import annotations
 

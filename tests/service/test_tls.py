@@ -12,7 +12,7 @@ import pytest
 from raft_engine import Member, open_raft, sync
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.errors import ConfigError, TransportError
-from raft_engine.node_config import parse_node_config
+from raft_engine.server.node_config import parse_node_config
 from raft_engine.service.settings import Arguments, node_config_of
 from tests.certificates import Authority
 from tests.ports import free_ports

@@ -10,7 +10,7 @@ from itertools import pairwise
 
 import pytest
 
-from raft_engine.common.durable import WRITE_BEHIND_BYTES
+from raft_engine.common.system.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import StorageError
 from raft_engine.storage import gradual_delete, snapshot_files
 from raft_engine.storage.files import Files

@@ -1,5 +1,5 @@
 """A write beyond a limit is not reported as a broken disk: raft_engine/storage/files.py,
-raft_engine/kv/database.py.
+raft_engine/kv/sqlite/database.py.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import StorageFailed
-from raft_engine.kv.database import Database
+from raft_engine.kv.sqlite.database import Database
 from raft_engine.storage.files import storage_failed
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id

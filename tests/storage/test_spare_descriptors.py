@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.spare_descriptors import COUNT, SPARES, SpareDescriptors
 from raft_engine.testing.storage_cases.given import entry, write

@@ -14,7 +14,7 @@ import pytest
 from examples.counter import Counter
 from raft_engine.errors import StorageError
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.interface import LogStorage, SnapshotStorage
 from raft_engine.storage.log.segment_log import SegmentLog

@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from raft_engine.common import lookups
+from raft_engine.common.net import lookups
 from raft_engine.errors import TransportError
 from raft_engine.transport import dialing, link_log
 from raft_engine.transport.bootstrap import NoAnswerError, bootstrap_call

@@ -11,7 +11,15 @@ made on the machine.
 
 from typing import Final
 
-_SHARED: Final = ("durable", "service_layout", "hosts", "token_lines", "text", "node_toml", "class_setting")
+_SHARED: Final = (
+    "system.durable",
+    "settings.service_layout",
+    "net.hosts",
+    "settings.token_lines",
+    "texts.text",
+    "settings.node_toml",
+    "settings.class_setting",
+)
 _OWN: Final = (
     "differences",
     "machine",

@@ -11,7 +11,7 @@ import re
 from contextlib import suppress
 from typing import Final
 
-from raft_engine.common.token_lines import ID_DIGITS, TokenLine, owner_of, parse_line
+from raft_engine.common.settings.token_lines import ID_DIGITS, TokenLine, owner_of, parse_line
 
 REVOKED: Final = "# revoked: "
 """The prefix of the line of a revoked certificate, or of the id of a revoked token. Nodes skip it as a comment."""

@@ -25,8 +25,8 @@ from raft_engine.common.installer.clients import ID, NEW_BELOW, REVOKED, clients
 from raft_engine.common.installer.machine import ETC, Changes, InstallError, Request, text_of
 from raft_engine.common.installer.record import Record
 from raft_engine.common.installer.settings import Settings
-from raft_engine.common.service_layout import SERVICE_USER
-from raft_engine.common.token_lines import TokenLine, client_of, shown_prefixes
+from raft_engine.common.settings.service_layout import SERVICE_USER
+from raft_engine.common.settings.token_lines import TokenLine, client_of, shown_prefixes
 
 _FILE_CONTENT: Final = re.compile("\n|-----BEGIN|sha256:")
 """Matches what only the content of a PEM file or a tokens file has, and no path."""

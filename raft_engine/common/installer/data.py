@@ -22,7 +22,7 @@ from typing import Any, Final
 from raft_engine.common.installer.machine import ETC, ROOT, UNITS, Changes, InstallError, Request, link, run, text_of
 from raft_engine.common.installer.settings import Settings
 from raft_engine.common.installer.software import require_space
-from raft_engine.common.service_layout import SERVICE_DATA, SERVICE_UNIT, SERVICE_USER
+from raft_engine.common.settings.service_layout import SERVICE_DATA, SERVICE_UNIT, SERVICE_USER
 
 _DEFAULT_DIRECTORY: Final = ROOT / Path(SERVICE_DATA).relative_to("/")
 _DROP_IN: Final = UNITS / f"{SERVICE_UNIT}.d/data.conf"

@@ -43,7 +43,7 @@ from raft_engine.common.installer.settings import (
     why_invalid,
 )
 from raft_engine.common.installer.software import Software, borrow_packages, current_environment
-from raft_engine.common.node_toml import as_plain_toml
+from raft_engine.common.settings.node_toml import as_plain_toml
 
 
 def plan_settings(

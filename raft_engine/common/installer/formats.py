@@ -11,7 +11,7 @@ from typing import Any
 
 from raft_engine.common.installer.machine import run
 from raft_engine.common.installer.software import current_environment, version_in
-from raft_engine.common.service_layout import SERVICE_USER
+from raft_engine.common.settings.service_layout import SERVICE_USER
 
 
 def why_unreadable(environment: Path, data: Path) -> str:

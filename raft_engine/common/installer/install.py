@@ -46,7 +46,7 @@ from raft_engine.common.installer.settings import (
 )
 from raft_engine.common.installer.software import Software, current_environment, prepare, switch, version_in
 from raft_engine.common.installer.timers import put_timers
-from raft_engine.common.service_layout import SERVICE_UNIT, SERVICE_USER
+from raft_engine.common.settings.service_layout import SERVICE_UNIT, SERVICE_USER
 
 _LISTEN: Final = ("listen.management", "listen.raft")
 

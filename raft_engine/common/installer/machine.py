@@ -10,10 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raft_engine.common.durable import keep_attributes, sync, sync_directory
 from raft_engine.common.installer.differences import Difference
-from raft_engine.common.service_layout import SERVICE_CONFIG, SERVICE_USER
-from raft_engine.common.text import UnreadableTextError, decode
+from raft_engine.common.settings.service_layout import SERVICE_CONFIG, SERVICE_USER
+from raft_engine.common.system.durable import keep_attributes, sync, sync_directory
+from raft_engine.common.texts.text import UnreadableTextError, decode
 
 ROOT: Final = Path(os.environ.get("RAFT_INSTALL_ROOT", "/"))
 """The variable lets tests use a directory as a machine."""

@@ -12,7 +12,7 @@ from raft_engine.common.installer.record import load_record
 from raft_engine.common.installer.service import Service
 from raft_engine.common.installer.settings import SETTINGS_FILE, Settings, present_settings
 from raft_engine.common.installer.timers import TIMERS, digest_of_token
-from raft_engine.common.service_layout import SERVICE_UNIT
+from raft_engine.common.settings.service_layout import SERVICE_UNIT
 
 
 def disable(request: Request, service: Service) -> Report:

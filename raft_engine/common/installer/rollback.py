@@ -28,7 +28,7 @@ from raft_engine.common.installer.settings import (
     why_invalid,
 )
 from raft_engine.common.installer.software import current_environment, switch, version_in, why_broken
-from raft_engine.common.service_layout import SERVICE_UNIT
+from raft_engine.common.settings.service_layout import SERVICE_UNIT
 
 _RECENT_S: Final = 300.0
 """How far back the log is read if the node was restarted without a change."""

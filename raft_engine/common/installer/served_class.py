@@ -6,13 +6,13 @@ import re
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common.class_setting import CLASS_OPTION, CLASS_SETTING, RECORD_OF_CLASS
 from raft_engine.common.installer.data import data_of
 from raft_engine.common.installer.differences import release_of
 from raft_engine.common.installer.machine import InstallError, Request, property_of
 from raft_engine.common.installer.settings import Settings
 from raft_engine.common.installer.software import version_in
-from raft_engine.common.service_layout import SERVICE_UNIT
+from raft_engine.common.settings.class_setting import CLASS_OPTION, CLASS_SETTING, RECORD_OF_CLASS
+from raft_engine.common.settings.service_layout import SERVICE_UNIT
 
 _FIRST_WITH_SETTING: Final = [0, 7]
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raft_engine.common.installer.machine import InstallError, Request, property_of, run
-from raft_engine.common.service_layout import SERVICE_UNIT
+from raft_engine.common.settings.service_layout import SERVICE_UNIT
 
 _ERROR_PRIORITY: Final = 3
 _LOG_LINES: Final = 200

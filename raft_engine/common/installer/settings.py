@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from raft_engine.common.installer.differences import of_setting
 from raft_engine.common.installer.machine import ETC, ROOT, Changes, InstallError, run, text_of
-from raft_engine.common.node_toml import as_plain_toml, parse_node_toml
+from raft_engine.common.settings.node_toml import as_plain_toml, parse_node_toml
 
 Settings = dict[str, Any]
 """Values by their full names, such as `tls.cert`."""

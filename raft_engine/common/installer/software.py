@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.installer.machine import ROOT, UNITS, Changes, InstallError, Request, link, run, text_of
-from raft_engine.common.service_layout import SERVICE_UNIT
+from raft_engine.common.settings.service_layout import SERVICE_UNIT
 
 OPT: Final = ROOT / "opt"
 _BIN: Final = ROOT / "usr/local/bin"

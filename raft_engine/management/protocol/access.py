@@ -24,10 +24,10 @@ from shlex import quote
 import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
-from raft_engine.common.hosts import is_ip_address
-from raft_engine.common.text import UnreadableTextError, read_text
+from raft_engine.common.net.hosts import is_ip_address
+from raft_engine.common.settings.token_lines import DIGEST_PREFIX, TokenLine, parse_line
+from raft_engine.common.texts.text import UnreadableTextError, read_text
 from raft_engine.common.tls import node_ids, why_exposed
-from raft_engine.common.token_lines import DIGEST_PREFIX, TokenLine, parse_line
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.proxies import Network
 from raft_engine.transport.tls_settings import TlsSettings

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import Final
 
-from raft_engine.common.networks import unmapped
+from raft_engine.common.net.networks import unmapped
 
 Network = IPv4Network | IPv6Network
 

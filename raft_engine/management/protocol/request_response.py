@@ -17,8 +17,8 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from raft_engine.common.quantities import seconds
-from raft_engine.common.text import UnreadableTextError, decode
+from raft_engine.common.texts.quantities import seconds
+from raft_engine.common.texts.text import UnreadableTextError, decode
 from raft_engine.management.protocol.access import Security, host_name
 from raft_engine.management.protocol.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
 from raft_engine.management.protocol.schema import ExpectBody

@@ -13,8 +13,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from raft_engine.common.deployment import Deployment
 from raft_engine.common.run_record import RunSummary
+from raft_engine.common.settings.deployment import Deployment
 from raft_engine.types.deploys import SetAside
 from raft_engine.types.hints import HintStep
 

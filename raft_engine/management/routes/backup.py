@@ -14,7 +14,7 @@ from typing import Final
 
 from raft_engine.api.backup import Backup
 from raft_engine.api.backup_stream import BackupStream, PartGoneError
-from raft_engine.common.pacer import is_reading
+from raft_engine.common.system.pacer import is_reading
 from raft_engine.lifecycle.uploaded_backup import Part
 from raft_engine.management.convert import log_id_body
 from raft_engine.management.endpoint import Call, Routes, acted

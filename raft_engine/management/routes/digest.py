@@ -11,10 +11,10 @@ from typing import Final
 
 from msgspec import UNSET
 
-from raft_engine.common.pacer import is_reading
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.pacer import is_reading
+from raft_engine.common.system.threads import in_thread
 from raft_engine.kv.digests import MARK_DATA, MARKS_MAX, Digest
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.hashing import Hashes, Hashing
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.convert import barrier_reply

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.common.threads import in_thread
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.common.system.threads import in_thread
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.management.convert import early_copy_body
 from raft_engine.management.endpoint import Call, Routes, acted
 from raft_engine.management.protocol import schema

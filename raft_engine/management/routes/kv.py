@@ -26,8 +26,8 @@ import msgspec
 
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
-from raft_engine.common.tasks import settle
-from raft_engine.common.threads import in_thread
+from raft_engine.common.system.tasks import settle
+from raft_engine.common.system.threads import in_thread
 from raft_engine.kv.commands import (
     KEY_BYTES_MAX,
     OPERATIONS_MAX,

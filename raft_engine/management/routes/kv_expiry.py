@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from raft_engine.common.quantities import seconds
+from raft_engine.common.texts.quantities import seconds
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
 from raft_engine.kv.commands import Applied, ConditionFailed
 from raft_engine.kv.expiry import AgeClock

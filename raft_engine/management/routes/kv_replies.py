@@ -9,7 +9,7 @@ import msgspec
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
-from raft_engine.common.pacer import Pacer
+from raft_engine.common.system.pacer import Pacer
 from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.expiry import AgeClock

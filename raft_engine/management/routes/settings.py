@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.common.token_lines import tag_of
+from raft_engine.common.settings.token_lines import tag_of
 from raft_engine.management.endpoint import Call, Routes
 from raft_engine.management.prefix_rights import no_keys
 from raft_engine.management.protocol import schema

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.wording import node_list
+from raft_engine.common.texts.wording import node_list
 from raft_engine.errors import Fatal
 from raft_engine.lifecycle.full_disk_purge import purge_and_start
 from raft_engine.management.convert import address_of, metrics_of, runtime_config_body

@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from raft_engine.api.call_style import AWAITED, BLOCKING
-from raft_engine.common.threads import in_daemon_thread
+from raft_engine.common.system.threads import in_daemon_thread
 from raft_engine.recipes.calling import waiting
 from raft_engine.recipes.calling.waiting import OverdueError, Watcher, soon_after
 

@@ -19,7 +19,7 @@ from concurrent.futures import Future
 from typing import Any, Final, Protocol, Self, TypeVar
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
-from raft_engine.common.forks import PerProcess
+from raft_engine.common.system.forks import PerProcess
 from raft_engine.errors import Refused
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.types.reply import Reply

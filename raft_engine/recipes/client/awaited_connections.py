@@ -22,8 +22,8 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from raft_engine.common.hosts import host_named
-from raft_engine.common.lookups import awaited_addresses_of, why_unresolved
+from raft_engine.common.net.hosts import host_named
+from raft_engine.common.net.lookups import awaited_addresses_of, why_unresolved
 from raft_engine.recipes.client import connections
 from raft_engine.recipes.client.connections import (
     KEEP_ALIVE_S,

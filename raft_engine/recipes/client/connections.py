@@ -20,8 +20,8 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
-from raft_engine.common.lookups import wait_for_first_lookup
-from raft_engine.common.sockets import open_socket
+from raft_engine.common.net.lookups import wait_for_first_lookup
+from raft_engine.common.net.sockets import open_socket
 
 KEEP_ALIVE_S: Final = 50.0
 """How long an idle connection is used. Members and common proxies keep idle connections for longer."""

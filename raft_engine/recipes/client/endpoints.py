@@ -26,11 +26,11 @@ import msgspec
 
 from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
-from raft_engine.common.endpoint_urls import endpoint_urls
-from raft_engine.common.file_stamp import stamp_of
-from raft_engine.common.hosts import host_named
-from raft_engine.common.lookups import begin_first_lookup
-from raft_engine.common.text import UnreadableTextError, read_text
+from raft_engine.common.net.endpoint_urls import endpoint_urls
+from raft_engine.common.net.hosts import host_named
+from raft_engine.common.net.lookups import begin_first_lookup
+from raft_engine.common.system.file_stamp import stamp_of
+from raft_engine.common.texts.text import UnreadableTextError, read_text
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials
 from raft_engine.errors import (
     AccessDenied,

@@ -28,7 +28,7 @@ from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.exactly_once import OPEN, Expired, split_data, write_data
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.session import Session, until_answered
-from raft_engine.common.forks import PerProcess
+from raft_engine.common.system.forks import PerProcess
 from raft_engine.errors import ConfigError, ForwardToLeader, OutcomeUnknown, Overloaded, Rejected, SessionExpired
 from raft_engine.recipes.calling.codec import ExactCall, Request, decode_any_call
 from raft_engine.recipes.calling.once import SessionWriter

@@ -36,7 +36,7 @@ from typing import Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from raft_engine.common.pacer import ReadPacer
+from raft_engine.common.system.pacer import ReadPacer
 from raft_engine.recipes.values.exact import frame_of
 from raft_engine.recipes.values.kinds import (
     KINDS,

@@ -25,7 +25,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.api.exactly_once import OPEN, split_data, write_data
-from raft_engine.common.wording import node_list
+from raft_engine.common.texts.wording import node_list
 from raft_engine.errors import Rejected
 from raft_engine.recipes.calling.clock import RESET, TimeReset
 from raft_engine.recipes.calling.codec import Codec, ExactCall, Neutral, decode_any_call

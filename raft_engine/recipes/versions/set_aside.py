@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from raft_engine.common.wording import node_list
+from raft_engine.common.texts.wording import node_list
 from raft_engine.recipes.definition.program import EXPECTED, Program
 from raft_engine.recipes.stored.state import State
 from raft_engine.types.deploys import SetAside

@@ -42,7 +42,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.deployment import command_line
+from raft_engine.common.settings.deployment import command_line
 from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import IsHousekeeping, finish_replacement, is_replaced

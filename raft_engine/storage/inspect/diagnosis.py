@@ -15,8 +15,8 @@ from pathlib import Path
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from raft_engine.common.deployment import SAVED_KEYS, command_line, here
-from raft_engine.common.service_layout import SERVICE
+from raft_engine.common.settings.deployment import SAVED_KEYS, command_line, here
+from raft_engine.common.settings.service_layout import SERVICE
 from raft_engine.errors import NewerFormat, StorageError
 from raft_engine.storage.recovery_hints import SERVE_STOPPED
 from raft_engine.types.ids import NodeId

@@ -21,7 +21,7 @@ from zlib import crc32
 
 from msgspec.structs import asdict
 
-from raft_engine.common.class_setting import RECORD_OF_CLASS
+from raft_engine.common.settings.class_setting import RECORD_OF_CLASS
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file

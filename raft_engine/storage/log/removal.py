@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterable
 from pathlib import Path
 
-from raft_engine.common.pacer import Pacer
+from raft_engine.common.system.pacer import Pacer
 from raft_engine.storage.files import Files, unlink_if_present
 from raft_engine.storage.log.index import index_path
 

@@ -20,8 +20,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common.cleanup import on_error
-from raft_engine.common.pacer import Pacer
+from raft_engine.common.system.cleanup import on_error
+from raft_engine.common.system.pacer import Pacer
 from raft_engine.storage.files import Files, open_file, size_or_zero, unlink_if_present
 from raft_engine.storage.gradual_delete import unname
 from raft_engine.storage.log.seal import BATCH_SEAL_BYTES

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from zlib import crc32
 
-from raft_engine.common.pacer import Pacer
+from raft_engine.common.system.pacer import Pacer
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.storage.files import Files, open_file, unlink_if_present
 from raft_engine.storage.log.checks import LogMarks, load_segment

@@ -20,12 +20,12 @@ from typing import BinaryIO, Final, cast
 import msgspec
 
 from raft_engine.storage.backup_format import BackupDescription, file_stem
-from raftctl.actions.backup_file import Summary
-from raftctl.actions.backup_retention import Retention, Stored
-from raftctl.actions.backup_save import Recording, Saved, SavePlan, Saver, record
-from raftctl.actions.backup_target import Target
+from raftctl.actions.backups.backup_file import Summary
+from raftctl.actions.backups.backup_retention import Retention, Stored
+from raftctl.actions.backups.backup_save import Recording, Saved, SavePlan, Saver, record
+from raftctl.actions.backups.backup_target import Target
+from raftctl.actions.backups.last_backup import now
 from raftctl.actions.etcd.snapshot import checked, save, source_of, verify
-from raftctl.actions.last_backup import now
 from raftctl.advice import FILE, Advice, Command
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError

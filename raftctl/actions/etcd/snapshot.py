@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raft_engine.common.durable import sync_directory
-from raftctl.actions.backup_target import refuse_pipe
-from raftctl.actions.digest_comparison import WAIT_S_MAX
+from raft_engine.common.system.durable import sync_directory
+from raftctl.actions.backups.backup_target import refuse_pipe
+from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.actions.triggers import reachable_status
 from raftctl.advice import FILE, Advice, Command, see
 from raftctl.checks.etcd.hashes import agreeing, is_in_doubt, is_worth_hashing

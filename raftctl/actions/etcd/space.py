@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from raftctl.actions import requests
 from raftctl.actions.action import Action
-from raftctl.actions.digest_comparison import WAIT_S_MAX
+from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.advice import Advice, Command, Placeholder, see
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.rebuild import alarm_names, data_agrees

@@ -10,7 +10,7 @@ import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.tls import read_credentials
-from raftctl.actions.digest_comparison import WAIT_S_MAX
+from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.checks.etcd.doctor import is_nearly_full
 from raftctl.checks.etcd.hashes import agreeing, is_in_doubt, is_worth_hashing
 from raftctl.client.etcd.etcd_client import EtcdClient

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from urllib.parse import quote
 
-from raft_engine.common.lookups import SlowLookupError, addresses_of, wait_for_first_lookup
+from raft_engine.common.net.lookups import SlowLookupError, addresses_of, wait_for_first_lookup
 from raftctl.client.http import SLOW_NAME_HINT
 from raftctl.config.endpoint_url import ENDPOINT_HINT, host_and_port
 from raftctl.config.etcdctl import PORT

@@ -15,8 +15,8 @@ import msgspec
 from raft_engine.common.installer import MODULES
 from raft_engine.common.installer.differences import version_order
 from raft_engine.common.installer.machine import Report, Request
-from raft_engine.common.node_toml import parse_node_toml
-from raftctl.actions.inventory import Inventory
+from raft_engine.common.settings.node_toml import parse_node_toml
+from raftctl.actions.reports.inventory import Inventory
 from raftctl.client.parallel import ParallelCalls
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.reading import as_config_error, read_bytes, read_text
@@ -199,7 +199,7 @@ def _sources() -> dict[str, str]:
 
     tomli is included, because the tomllib of a machine accepts less than the node's parser does.
     """
-    empty_packages = dict.fromkeys(("raft_engine", "raft_engine.common", "raft_engine.common.installer"), "")
+    empty_packages = dict.fromkeys(("raft_engine", "raft_engine.common", *(name.rpartition(".")[0] for name in MODULES)), "")
     tomli_files = [file.name for file in importlib.resources.files("tomli").iterdir()]
     tomli_modules = [f"tomli.{name.removesuffix('.py')}" for name in tomli_files if name.endswith(".py")]
     return empty_packages | {name.removesuffix(".__init__"): _source(name) for name in (*tomli_modules, *MODULES)}

@@ -6,7 +6,7 @@ from contextlib import closing
 
 from raft_engine.common.certificates import utc
 from raft_engine.common.installer.machine import Report
-from raft_engine.common.token_lines import tag_of
+from raft_engine.common.settings.token_lines import tag_of
 from raftctl.cluster.models import NodeSettings, NodeStatus
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in

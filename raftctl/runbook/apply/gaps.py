@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftctl.actions.inventory import Inventory
+from raftctl.actions.reports.inventory import Inventory
 from raftctl.advice import NAME, Advice, Command
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.deployment import SHIPPED
+from raft_engine.common.settings.deployment import SHIPPED
 from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.member_rules import voters_up_without

@@ -26,7 +26,7 @@ from raft_engine.common.installer.clients import label_of
 from raft_engine.common.installer.credentials import credentials_in
 from raft_engine.common.installer.machine import Report
 from raft_engine.common.installer.timers import TIMERS
-from raft_engine.common.token_lines import TokenLine
+from raft_engine.common.settings.token_lines import TokenLine
 from raftctl.advice import NODE, Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_overrides
 from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering

@@ -22,8 +22,8 @@ import msgspec
 
 from raft_engine.common.installer.machine import Report, Request, text_of
 from raft_engine.common.installer.timers import TIMERS
-from raft_engine.common.token_lines import TokenLine
-from raftctl.actions.inventory import Inventory, cluster_ids
+from raft_engine.common.settings.token_lines import TokenLine
+from raftctl.actions.reports.inventory import Inventory, cluster_ids
 from raftctl.advice import Advice, Hint
 from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.observation import Observation

@@ -23,8 +23,8 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.installer.machine import Report, Request
+from raft_engine.common.settings.deployment import SHIPPED
 from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.checks.findings import Finding
 from raftctl.checks.recovery_advice import to_move

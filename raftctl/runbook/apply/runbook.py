@@ -26,10 +26,10 @@ from raft_engine.common.installer.machine import Report, Request
 from raft_engine.common.installer.settings import differing
 from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.run_record import RunProgress
-from raft_engine.common.service_layout import SERVICE
+from raft_engine.common.settings.service_layout import SERVICE
 from raftctl.actions.action import WAIT_S
-from raftctl.actions.inventory import Inventory, is_in_context, take_inventory
-from raftctl.actions.new_cluster import init_rule, replaced_clusters
+from raftctl.actions.recovery.new_cluster import init_rule, replaced_clusters
+from raftctl.actions.reports.inventory import Inventory, is_in_context, take_inventory
 from raftctl.advice import DIR, FILE, NO_ADVICE, NODE, Advice, Command, see
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.cluster.models import Address

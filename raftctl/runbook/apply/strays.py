@@ -14,7 +14,7 @@ from typing import NamedTuple
 from raft_engine.common.installer.clients import clients_in, revoked_in
 from raft_engine.common.installer.machine import Report, text_of
 from raft_engine.common.installer.timers import TIMERS
-from raft_engine.common.token_lines import TokenLine
+from raft_engine.common.settings.token_lines import TokenLine
 from raftctl.advice import Advice, Command
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.tokens import TOKENS_FILE

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from raft_engine.common.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_ENGINE, SERVICE_UNIT
+from raft_engine.common.settings.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_ENGINE, SERVICE_UNIT
 from raftctl.advice import Advice, Command, OtherCommand
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError

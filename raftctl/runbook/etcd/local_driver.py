@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.lookups import addresses_of
+from raft_engine.common.net.lookups import addresses_of
 from raftctl.advice import Advice
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import without_secrets

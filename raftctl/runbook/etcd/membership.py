@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from raftctl.actions.digest_comparison import WAIT_S_MAX, check_allowed
+from raftctl.actions.reports.digest_comparison import WAIT_S_MAX, check_allowed
 from raftctl.advice import Command, see
 from raftctl.checks.etcd.rebuild import addition_rules, rebuild_rules, removal_rules
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG

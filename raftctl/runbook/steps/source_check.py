@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from raft_engine.common.programs import hashes_own_snapshot
-from raftctl.actions.digest_comparison import outvoted
+from raftctl.actions.reports.digest_comparison import outvoted
 from raftctl.advice import Advice, Command, N
 from raftctl.checks.findings import Finding, Verdict, enforce
 from raftctl.cluster.majority import majority

@@ -57,13 +57,13 @@ _BUGS = (
     Mutant(
         "guard_does_not_kill",
         "a command that ignores SIGTERM goes on beside the next holder",
-        (Edit("raftctl.actions.lock_guard", "KILL_AT: Final = 0.9", "KILL_AT: Final = 900"),),
+        (Edit("raftctl.supervisor.lock_guard", "KILL_AT: Final = 0.9", "KILL_AT: Final = 900"),),
         "holders_take_turns",
     ),
     Mutant(
         "script_gets_no_time",
         "when a script dies of SIGTERM, its program is killed before it can clean up",
-        (Edit("raftctl.actions.lock_guard", "_Deadlines(kill_at=now() + self._clean_up_s)", "_Deadlines(kill_at=0.0)"),),
+        (Edit("raftctl.supervisor.lock_guard", "_Deadlines(kill_at=now() + self._clean_up_s)", "_Deadlines(kill_at=0.0)"),),
         "stopped_jobs_get_their_time",
     ),
     Mutant(

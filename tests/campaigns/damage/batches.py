@@ -13,8 +13,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from raft_engine.kv.disk_store import newest_file
-from raft_engine.kv.inspection import opened_view
+from raft_engine.kv.disk.disk_store import newest_file
+from raft_engine.kv.disk.inspection import opened_view
 from tests.campaigns.damage.cases import case_of, contents
 from tests.campaigns.damage.history import History
 from tests.campaigns.damage.nodes import Cluster, Shape

@@ -29,7 +29,7 @@ SEGMENT_BYTES = 8192
 POLL_S = 0.35
 """The shortest pause between two polls of raftctl, which would otherwise take a third of the CPU time."""
 LAYERS = {
-    1: ("raft_engine.kv.connections.has_checksums", lambda *_: False),
+    1: ("raft_engine.kv.sqlite.connections.has_checksums", lambda *_: False),
     2: ("raft_engine.runtime.loop.EngineLoop.set_damage", lambda *_: None),
     3: ("raft_engine.server.damage_watch.DamageWatch.blame", lambda *_: None),
 }
@@ -77,7 +77,7 @@ class Program:
 
 def _run(words, log, out, environment, without):
     from raft_engine.commands import program as engine
-    from raft_engine.kv import layer_writer
+    from raft_engine.kv.disk import layer_writer
     from raft_engine.storage.directory.data_dir import DataDir
     from raftctl.cli import program as raftctl
     from raftctl.deadline import Deadline

@@ -28,9 +28,9 @@ import shutil
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from raft_engine.kv.disk_store import newest_file
-from raft_engine.kv.inspection import opened_view
-from raftctl.actions.backup_file import BackupFile
+from raft_engine.kv.disk.disk_store import newest_file
+from raft_engine.kv.disk.inspection import opened_view
+from raftctl.actions.backups.backup_file import BackupFile
 from tests.campaigns.damage.cases import DOWN, Case, contents, spoil
 from tests.campaigns.damage.history import KEYS, History
 from tests.campaigns.damage.nodes import NAME, Cluster, Node, until

@@ -9,14 +9,14 @@ import httpx
 import msgspec
 import pytest
 
-from raft_engine.common.deployment import SHIPPED
-from raft_engine.common.token_lines import TokenLine
+from raft_engine.common.settings.deployment import SHIPPED
+from raft_engine.common.settings.token_lines import TokenLine
 from raftctl.checks.diagnosis import Clock, DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.checks.doctor_node_rules import _if_moved
 from raftctl.cluster.models import Address, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
-from raftctl.commands import doctor as command
+from raftctl.commands.observe import doctor as command
 from raftctl.runbook.journal import FORMAT, Journal
 from tests.messages import advised, mentions
 from tests.raftctl.fake_cluster import REFUSED, log_id, problem, url

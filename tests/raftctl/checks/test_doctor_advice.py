@@ -19,7 +19,7 @@ from raftctl.checks import (
     doctor_tls_rules,
 )
 from raftctl.client import event_watch
-from raftctl.commands import doctor as command
+from raftctl.commands.observe import doctor as command
 from raftctl.config.known_clusters import KnownCluster, remember
 from raftctl.credentials import certificates
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node

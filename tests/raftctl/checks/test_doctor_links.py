@@ -7,7 +7,7 @@ import itertools
 import httpx
 import pytest
 
-from raftctl.commands import doctor as command
+from raftctl.commands.observe import doctor as command
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from raftctl.commands import doctor
+from raftctl.commands.observe import doctor
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED
 

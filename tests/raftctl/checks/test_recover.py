@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from raft_engine.common.recovery_plan import EntryId, decode_plan
-from raftctl.actions.recovery_plan import make_plan
+from raftctl.actions.recovery.recovery_plan import make_plan
 from raftctl.checks.recovery import choose, read_report, rules
 from raftctl.client.listening import accepts_connections
 from raftctl.cluster.models import NodeStatus

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.common.deployment import SHIPPED
+from raft_engine.common.settings.deployment import SHIPPED
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife

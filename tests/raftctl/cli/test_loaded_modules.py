@@ -29,7 +29,15 @@ NEVER = {
     *("raftctl.runbook.apply", "raftctl.runbook.etcd.restore", "raftctl.runbook.toml"),
 }
 NOT_FOR_STATUS = {"raft_engine.storage", "raftctl.actions.perform", "raftctl.runbook.framework"}
-NOT_FOR_HELP = {"httpx", "rich", "ssl", "raftctl.checks", "raftctl.client", "raftctl.commands.status", "raftctl.runbook"}
+NOT_FOR_HELP = {
+    "httpx",
+    "rich",
+    "ssl",
+    "raftctl.checks",
+    "raftctl.client",
+    "raftctl.commands.observe.status",
+    "raftctl.runbook",
+}
 
 
 @pytest.fixture

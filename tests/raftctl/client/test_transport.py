@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import pytest
 
-from raft_engine.common import lookups
+from raft_engine.common.net import lookups
 from raftctl.client import transport
 from raftctl.client.http import Http
 from raftctl.client.http_types import Tls

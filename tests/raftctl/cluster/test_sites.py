@@ -8,7 +8,7 @@ import shlex
 import pytest
 
 from raft_engine.commands import deployment
-from raft_engine.common.deployment import SHIPPED, Deployment, here, working_on
+from raft_engine.common.settings.deployment import SHIPPED, Deployment, here, working_on
 from raft_engine.storage.inspect.diagnosis import next_steps
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT, for_node, run_here
 from raftctl.advice import EngineCommand

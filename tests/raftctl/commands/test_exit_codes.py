@@ -21,7 +21,7 @@ NAMES_A_NODE = [
     for path in LEAVES
     for parameter in parameters(path)
     if (is_node(parameter) or (path.endswith("rolling-restart") and parameter.name == "only"))
-    and not COMMANDS[path].function.startswith(("etcd.", "dev."))  # these are for other clusters
+    and not COMMANDS[path].function.startswith(("operate.etcd.", "setup.dev."))  # these are for other clusters
 ]
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raftctl.commands import doctor
+from raftctl.commands.observe import doctor
 from tests.raftctl.fake_cluster import log_id
 
 RECORDED = json.loads((Path(__file__).parents[1] / "json_shapes.json").read_text("utf-8"))

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from raftctl.commands import doctor
+from raftctl.commands.observe import doctor
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED, node_of, url
 

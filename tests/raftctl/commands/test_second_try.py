@@ -293,7 +293,10 @@ ONLY_CAUTION = {"actions/election.py", "runbook/runner.py", "session.py"}
     [
         (r'CtlError\(\s*"confirmation_needed"', {"output/prompt.py"}),
         (r"(?<![.\w])confirm\(self.settings|prompt import .*\bconfirm\b|prompt\.confirm", {"session.py"}),
-        (r"is_interactive\(", {"output/prompt.py", "commands/trigger.py", "runbook/rejoin_choice.py", *ONLY_CAUTION}),
+        (
+            r"is_interactive\(",
+            {"output/prompt.py", "commands/operate/trigger.py", "runbook/rejoin_choice.py", *ONLY_CAUTION},
+        ),
     ],
 )
 def test_no_other_module_asks_or_treats_a_person_differently(use, modules):

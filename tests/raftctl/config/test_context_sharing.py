@@ -199,7 +199,7 @@ def test_the_import_of_an_older_certificate_warns(colleague, monkeypatch):
     colleague(f"context import {FILE}")
     assert "older" not in colleague(f"context import {FILE}").err
     monkeypatch.setattr(
-        "raftctl.commands.context_sharing.certificates_in", lambda _path: [SimpleNamespace(not_before=2**40)]
+        "raftctl.commands.access.context_sharing.certificates_in", lambda _path: [SimpleNamespace(not_before=2**40)]
     )
     assert "older" in colleague(f"context import {FILE}").err
 

@@ -12,9 +12,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from raft_engine.node_config import load_node_config
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import load_or_refuse
+from raft_engine.server.node_config import load_node_config
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import AuditLines, Membership, NodeStatus
 from raftctl.config.file import read_config
@@ -262,7 +262,7 @@ def test_an_edited_file_that_cannot_be_read_is_not_overwritten(raftctl, here):
 
 
 def test_the_nodes_say_which_machines_can_be_corrected(raftctl, here, answers, monkeypatch):
-    monkeypatch.setattr("raftctl.commands.cluster_new.NodeStatus", SimpleNamespace)
+    monkeypatch.setattr("raftctl.commands.setup.cluster_new.NodeStatus", SimpleNamespace)
     raftctl(NEW)
     answers["any"] = SimpleNamespace(cluster="orders", node_id=1, membership=Membership(configs=((1, 2, 3),)))
     assert "raftctl member add 10.0.0.44 --voter" in raftctl("cluster new orders 10.0.0.44").out

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from raft_engine.common.installer.machine import Report
-from raftctl.actions import inventory, leftovers
+from raftctl.actions.reports import inventory, leftovers
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.cluster.models import AuditLines

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.node_config import load_node_config
+from raft_engine.server.node_config import load_node_config
 from raftctl.credentials.certificate_folder import certificates_in
 from raftctl.credentials.certificates import Pair, new_certificate
 

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from raftctl.client.discovery import Discovery
-from raftctl.commands import doctor
+from raftctl.commands.observe import doctor
 from raftctl.config.file import read_config
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machines import context_of

@@ -14,7 +14,7 @@ import pytest
 
 from raft_engine.common.certificates import utc
 from raft_engine.common.installer.clients import NEW_BELOW
-from raft_engine.common.token_lines import ROLES
+from raft_engine.common.settings.token_lines import ROLES
 from raft_engine.management.protocol.access import Security, load_tokens
 from raftctl.credentials.certificate_folder import certificates_in
 

@@ -10,7 +10,7 @@ import httpx
 import pytest
 from rich.progress import Progress
 
-from raft_engine.common import progress
+from raft_engine.common.texts import progress
 from raftctl.errors import ExitCode
 from raftctl.output.folding import Verbatim, folded
 from tests.raftctl.backups import KEYS, backup_of, member

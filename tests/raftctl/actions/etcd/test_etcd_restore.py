@@ -15,7 +15,7 @@ import tarfile
 import msgspec
 import pytest
 
-from raftctl.actions.backup_retention import Retention
+from raftctl.actions.backups.backup_retention import Retention
 from raftctl.actions.etcd.backups import SnapshotTarget
 from raftctl.actions.etcd.snapshot_members import members_in
 from raftctl.checks.etcd.restore import etcdutl_rules, members_known, same_cluster

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from raft_engine.common import lookups
+from raft_engine.common.net import lookups
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.http_types import Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges

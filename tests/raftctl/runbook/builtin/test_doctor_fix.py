@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY
-from raftctl.commands import doctor
+from raftctl.commands.observe import doctor
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.past_runs import PAST_RUNS_KEY
 from tests.raftctl.fake_cluster import REFUSED, problem

@@ -160,8 +160,8 @@ def test_a_replaced_member_with_an_alarm_is_removed_first(etcd, alarm, first):
 def test_a_restore_leaves_a_learner_out_unless_it_is_named(etcd, raftctl, options, restored, left_out):
     etcd.members[2].is_learner = True
     with (
-        mock.patch("raftctl.commands.etcd_restore.find_etcdutl"),
-        mock.patch("raftctl.commands.etcd_restore.start") as start,
+        mock.patch("raftctl.commands.backups.etcd_restore.find_etcdutl"),
+        mock.patch("raftctl.commands.backups.etcd_restore.start") as start,
     ):
         raftctl(f"backup restore --from-survivor --driver manual {options}")
     _session, runbook = start.call_args.args

@@ -1,0 +1,1 @@
+"""Host names, addresses, URLs and sockets."""

@@ -1,0 +1,1 @@
+"""The files that configure a node, and their places on the node's machine."""

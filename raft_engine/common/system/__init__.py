@@ -1,0 +1,1 @@
+"""Files, processes, signals, threads and tasks, and the pacing of background work."""

@@ -1,0 +1,1 @@
+"""Text that people write or read: its decoding, quantities, wording and progress."""

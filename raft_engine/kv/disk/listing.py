@@ -1,0 +1,303 @@
+"""List keys in order at one moment, without blocking writers or reads of single keys.
+
+Changes that are not in the database yet are merged with its rows, which are read in one transaction
+on a separate connection. A long page is read in blocks of rows, for which the compiled build has an
+optional C extension (`extension.py`).
+Source: sqlite.org/isolation.html.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
+from pathlib import Path
+from typing import Final, cast
+
+import apsw
+import msgspec
+
+from raft_engine.common.ttl_keys import RECORD_PREFIX
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Block, Row
+from raft_engine.kv.commands import KEY_BYTES_MAX
+from raft_engine.kv.expiring_rows import ExpiryPage, KeyRange, page_with_expiry
+from raft_engine.kv.sqlite.database import Database, LookedUp
+from raft_engine.kv.sqlite.extension import library_path
+from raft_engine.kv.sqlite.tables import ROWS_PER_STATEMENT, read_blocks, read_meta, read_rows, rows_of, size_of
+from raft_engine.kv.views import Item
+from raft_engine.types.log_id import LogId
+
+_BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
+"""Sorts after every possible key."""
+_LONG_PAGE_ROWS: Final = 2 * BLOCK_ROWS_MAX
+"""The smallest page that is read in blocks. For a shorter page, much of a block might be read in vain."""
+_ARRAY_32: Final = b"\xdd"
+"""The first byte of an array in msgpack whose length follows in four bytes."""
+_COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
+_KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
+_JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key, char(10)) AS BLOB) FROM ({_KEYS})"  # noqa: S608 (constants)
+_JOINED_SIZES: Final = """SELECT group_concat(hex(key), ' '), group_concat(size, ' ') FROM (
+    SELECT key, ifnull(length(key) + length(value), 0) AS size FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?)"""
+"""SQLite takes the length of a value from the header of its row, and so skips the further pages of a large value."""
+
+Layers = Sequence[Mapping[bytes, Item | None]]
+_BatchSize = tuple[int, int]
+"""How many keys of a batch the database has, and the bytes of those keys and their values."""
+
+
+class Span(msgspec.Struct, frozen=True):
+    """The keys that begin with `prefix`, from `start` on, as one read transaction sees them.
+
+    Attributes:
+        changes: The changes to these keys that the database may still lack. None means that the key was deleted.
+        layers: The changes to all keys, newest first, from which `changes` were taken.
+    """
+
+    connection: apsw.Connection
+    path: Path
+    start: bytes
+    prefix: bytes
+    changes: Mapping[bytes, Item | None]
+    layers: Layers
+
+    @property
+    def end(self) -> bytes:
+        """The exclusive upper bound of the span. It sorts directly after all keys with the prefix."""
+        return self.prefix + _BEYOND_KEYS
+
+    def rows(self, limit: int) -> tuple[list[Row], bytes | None]:
+        """Return the first rows, and the key after which to continue. That key is None if there are
+        no more rows.
+        """
+        rows: Iterator[Row]
+        is_long_page = limit >= _LONG_PAGE_ROWS
+        if is_long_page and library_path() is not None:  # the extension reads a block with only one wait for the GIL
+            blocks = read_blocks(self.connection, self.path, self.start, self.end)
+            rows = chain.from_iterable(map(Block.rows, blocks))
+        else:
+            rows = read_rows(self.connection, self.path, self.start, self.end)
+        if self.changes:
+            rows = merged(rows, self.changes)
+        page: list[Row] = []
+        size = 0
+        for row in rows:
+            if len(page) == limit or size >= PAGE_BYTES:
+                last_key = page[-1][0]
+                return page, last_key
+            page.append(row)
+            size += len(row[0]) + len(row[1])  # the key and the value
+        return page, None
+
+    def rows_with_expiry(self, limit: int, *, only_expiring: bool) -> ExpiryPage:
+        """Like `rows`, but also return the ttls of the rows."""
+        changed_records = changes_from(self.layers, RECORD_PREFIX, RECORD_PREFIX)
+        records = msgspec.structs.replace(self, start=RECORD_PREFIX, prefix=RECORD_PREFIX, changes=changed_records)
+        return page_with_expiry(self.as_range(), records.as_range(), limit, only_expiring=only_expiring)
+
+    def as_range(self) -> KeyRange:
+        return KeyRange(self.prefix, self.start, self.rows, self.look_up)
+
+    def look_up(self, keys: Sequence[bytes]) -> Iterator[Row]:
+        """Yield the rows of some keys of this span, in any order."""
+        for key in keys:
+            yield from _as_rows(key, self.changes.get(key))
+        unchanged = sorted(key for key in keys if key not in self.changes)
+        for at in range(0, len(unchanged), ROWS_PER_STATEMENT):
+            yield from rows_of(self.connection, self.path, unchanged[at : at + ROWS_PER_STATEMENT])
+
+    def packed_rows(self, limit: int) -> tuple[object, bytes | None]:
+        """Like `rows`, but for a reply in msgpack. Blocks without a change are not decoded, and the
+        page may be short.
+
+        The page consists of whole blocks, and ends before the first block that reaches a changed key. If no
+        block qualifies, the result is that of `rows`.
+        """
+        if limit < _LONG_PAGE_ROWS:
+            return self.rows(limit)
+        first_change = min(self.changes, default=self.end)
+        parts: list[memoryview] = []
+        row_count = 0
+        size = 0
+        last_key: bytes | None = None
+        has_more_blocks = False
+        for block in read_blocks(self.connection, self.path, self.start, self.end):
+            reaches_change = block.last_key >= first_change
+            is_page_full = row_count + block.row_count > limit or size >= PAGE_BYTES
+            if reaches_change or is_page_full:
+                has_more_blocks = True
+                break
+            parts.append(block.rows_data)
+            row_count += block.row_count
+            size += len(block.data)
+            last_key = block.last_key
+        if not row_count:
+            return self.rows(limit)
+        page = msgspec.Raw(b"".join([_ARRAY_32, row_count.to_bytes(4), *parts]))
+        if has_more_blocks or self.changes:  # all changes come after this page
+            return page, last_key
+        return page, None
+
+    def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
+        """Like `rows`, but read only the keys, from the index. Keys in the index have no CRC.
+        Deletions may shorten the page.
+
+        The first `limit` stored keys fix the range of the page, and the changes within that range are then
+        applied. With a limit of 2 and the stored keys a, c and e, the range ends at c:
+
+            change          page    continue after
+            c is deleted    a       c
+            b is added      a, b    b
+            d is added      a, c    c
+        """
+        stored = self._stored_keys(limit + 1)  # the extra key shows whether the database has more
+        has_more_stored = len(stored) > limit
+        keys = stored[:limit]
+        page_end = keys[-1] if has_more_stored else self.end
+        page_changes = {key: item for key, item in self.changes.items() if key <= page_end}
+        if page_changes:
+            unchanged = [key for key in keys if key not in page_changes]
+            written = [key for key, item in page_changes.items() if item is not None]
+            keys = sorted(unchanged + written)
+        if len(keys) > limit:  # new keys have overfilled the page
+            return keys[:limit], keys[limit - 1]
+        if has_more_stored:
+            return keys, page_end
+        return keys, None
+
+    def _stored_keys(self, limit: int) -> list[bytes]:
+        """Return the first keys in the database.
+
+        SQLite joins the keys into one value, with newlines between them, because each returned row
+        would have to wait for the GIL.
+        """
+        bounds = (self.start, self.end, limit)
+        count, key_bytes, joined = self.connection.execute(_JOINED_KEYS, bounds).get
+        if not count:
+            return []
+        keys: list[bytes] = joined.split(b"\n") if joined else []
+        # Splitting fails if a key contains a newline, or was altered when SQLite treated it as text.
+        separator_bytes = count - 1
+        is_split_correctly = len(keys) == count and len(joined) == key_bytes + separator_bytes
+        if not is_split_correctly:
+            keys = [cast("bytes", key) for (key,) in self.connection.execute(_KEYS, bounds)]
+        keys.sort()  # SQLite does not guarantee the order of the joined keys
+        return keys
+
+    def sizes(self, limit: int) -> tuple[list[bytes], list[int], bytes | None]:
+        """Like `keys`, but also return the size of each key with its value. No value is read."""
+        joined_keys, joined_sizes = self.connection.execute(_JOINED_SIZES, (self.start, self.end, limit)).get
+        sizes: dict[bytes, int] = {}
+        if joined_keys is not None:
+            sizes.update(zip(map(bytes.fromhex, joined_keys.split(" ")), map(int, joined_sizes.split(" ")), strict=True))
+        following = max(sizes) if len(sizes) == limit else None
+        for key, item in self.changes.items():
+            if item is None:
+                sizes.pop(key, None)
+            elif following is None or key <= following:
+                sizes[key] = len(key) + len(item[0])
+        keys = sorted(sizes)
+        if len(keys) > limit:  # new keys have overfilled the page
+            del keys[limit:]
+            following = keys[-1]
+        return keys, [sizes[key] for key in keys], following
+
+    def count(self) -> int:
+        """Return the number of keys."""
+        stored: int = self.connection.execute(_COUNT, (self.start, self.end)).get
+        added_keys, _added_bytes = _growth(self.changes, _stored_sizes(self.connection, list(self.changes)))
+        return stored + added_keys
+
+
+def _stored_sizes(connection: apsw.Connection, keys: Sequence[bytes]) -> list[_BatchSize]:
+    """Return, for each batch of `keys`, how many of them the database has, and their size."""
+    return [size_of(connection, keys[at : at + ROWS_PER_STATEMENT]) for at in range(0, len(keys), ROWS_PER_STATEMENT)]
+
+
+def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[_BatchSize]) -> tuple[int, int]:
+    """Return by how many keys and bytes `changes` enlarge the database, which may already contain some of them.
+
+    Every stored row of a changed key is subtracted, and every new row is added. So a change that is stored
+    already counts as zero.
+
+    Args:
+        stored_sizes: What the database has of the changed keys.
+    """
+    new_sizes = [len(key) + len(item[0]) for key, item in changes.items() if item is not None]
+    old_keys = sum(count for count, _ in stored_sizes)
+    old_bytes = sum(size for _, size in stored_sizes)
+    return len(new_sizes) - old_keys, sum(new_sizes) - old_bytes
+
+
+@contextlib.contextmanager
+def open_span(
+    database: Database, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None], layers: Layers
+) -> Iterator[tuple[LogId, Span]]:
+    """Yield the last entry in the database and a span of its keys, both from the same moment.
+
+    Raises:
+        Damaged: Stored data is corrupt.
+        StorageFailed: The disk failed.
+        Closed: The database is closed.
+    """
+    with database.list_reader.transaction() as connection:
+        yield read_meta(connection, database.path).applied, Span(connection, database.path, start, prefix, changes, layers)
+
+
+def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
+    """Return the last entry in the database, and the number and size of the keys after `changes`.
+
+    Every status of a node needs these numbers, and a runbook asks ten times a second. So a changed
+    key is looked up only once between two commits.
+
+    Raises:
+        Damaged, StorageFailed, Closed: For the same reasons as in `open_span`.
+    """
+    with database.list_reader.transaction() as connection:
+        meta = read_meta(connection, database.path)
+        cached = _reusable_lookup(database.looked_up, meta.applied, changes)
+        not_looked_up = list(changes.keys() - cached.keys)
+        stored_sizes = cached.sizes + _stored_sizes(connection, not_looked_up)
+        database.looked_up = LookedUp(meta.applied, set(changes), stored_sizes)
+    added_keys, added_bytes = _growth(changes, stored_sizes)
+    return meta.applied, meta.key_count + added_keys, meta.data_bytes + added_bytes
+
+
+def _reusable_lookup(previous: LookedUp, applied: LogId, changes: Mapping[bytes, Item | None]) -> LookedUp:
+    """Return the previous lookup if its sizes still hold, and otherwise an empty one.
+
+    A commit makes the sizes out of date. They are also useless if one of their keys is not among the
+    changes, because they are sums over batches, from which a single key cannot be subtracted.
+    """
+    if previous.applied == applied and previous.keys <= changes.keys():
+        return previous
+    return LookedUp(applied=None, keys=set(), sizes=[])
+
+
+def changes_from(layers: Layers, start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
+    """Return the changes in `layers` (newest first) to the keys from `start` on that begin with `prefix`."""
+    changes: dict[bytes, Item | None] = {}
+    for layer in reversed(layers):
+        changes.update({key: item for key, item in layer.items() if key >= start and key.startswith(prefix)})
+    return changes
+
+
+def merged(rows: Iterator[Row], changes: Mapping[bytes, Item | None]) -> Iterator[Row]:
+    """Yield rows and changes in order. A change replaces the row of its key; a deletion (None)
+    removes it.
+    """
+    changed_keys = iter(sorted(changes))
+    changed_key = next(changed_keys, None)
+    for row in rows:
+        stored_key = row[0]
+        while changed_key is not None and changed_key <= stored_key:
+            yield from _as_rows(changed_key, changes[changed_key])
+            changed_key = next(changed_keys, None)
+        if stored_key not in changes:
+            yield row
+    while changed_key is not None:  # the changes after the last stored key
+        yield from _as_rows(changed_key, changes[changed_key])
+        changed_key = next(changed_keys, None)
+
+
+def _as_rows(key: bytes, item: Item | None) -> tuple[Row, ...]:
+    return () if item is None else ((key, *item),)

@@ -1,0 +1,1 @@
+"""Backup files: saving, reading, keeping and deleting them, and the plan of a restore."""

@@ -1,0 +1,1 @@
+"""What raftctl collects from the nodes for a report: digests, inventories and leftover files."""

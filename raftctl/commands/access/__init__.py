@@ -1,0 +1,1 @@
+"""Commands that manage certificates, tokens and contexts."""

@@ -1,0 +1,403 @@
+"""The bundled key-value store: put, get, delete, list, usage."""
+
+from __future__ import annotations
+
+import base64
+import sys
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+from msgspec.structs import replace
+
+from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
+from raftctl.actions.keys import held_locks
+from raftctl.actions.keys.coordination_support import requiring_coordination
+from raftctl.actions.keys.expiring_keys import ExpiringKeys, with_ttl
+from raftctl.actions.keys.key_changes import OWN_PREFIX
+from raftctl.actions.keys.key_lines import VALUE_BYTES_MAX
+from raftctl.actions.keys.key_requests import count_keys, pages, read_key, until_decided
+from raftctl.actions.keys.key_usage import read_usage
+from raftctl.actions.roles import check_role
+from raftctl.advice import KEY, Advice, Command, Placeholder
+from raftctl.cluster.models import KeyPage, Value, WriteReply
+from raftctl.commands.options import ConsistencyOption, KeyArgument, argument, option
+from raftctl.config.durations import parse_duration
+from raftctl.config.paths import path_of
+from raftctl.config.reading import STANDARD_INPUT, read_bytes
+from raftctl.config.settings import Engine, OutputFormat
+from raftctl.deadline import timeout_means
+from raftctl.errors import CtlError, usage
+from raftctl.output.render import Page
+from raftctl.output.tables import Column
+from raftctl.session import Session
+from raftctl.text import printable, typed_bytes
+from raftctl.views.key_ttls import TTL_COLUMNS, ttl_cells, ttl_fields
+from raftctl.views.key_usage import usage_table
+
+_ON_TERMINAL = 1000
+"""The page size on a terminal. It is small, so that the first keys appear at once."""
+_TRY_FOR_S = 10.0
+"""The default time for retries, which is long enough for an election and a slow disk. --timeout changes it."""
+_FORMATS_WITH_TTLS = frozenset({OutputFormat.WIDE, OutputFormat.JSON})
+"""JSON Lines is not among them, because `kv import` of earlier releases refuses a line with unknown fields."""
+_LONGER = "with a longer --timeout, the write is retried, and still takes effect only once"
+
+
+@timeout_means(_TRY_FOR_S)
+def put(
+    session: Session,
+    key: KeyArgument,
+    value: Annotated[str | None, argument("[VALUE]", "Value; - reads stdin.")] = None,
+    file: Annotated[Path | None, option("--file FILE", "Read the value from a file.")] = None,
+    if_revision: Annotated[int | None, option("--if-revision N", "Write only if the key has this revision.", min=1)] = None,
+    if_absent: Annotated[bool, option("--if-absent", "Write only if the key does not exist.")] = False,
+    ttl: Annotated[str | None, option("--ttl TIME", "Delete the key after this time, from 1s to 24h.")] = None,
+) -> None:
+    """Write a value. It is durable on a quorum when the command returns.
+
+    Each write with --ttl begins a new time. A write without --ttl makes the key permanent.
+    """
+    if if_absent and if_revision is not None:
+        raise usage("--if-absent and --if-revision are mutually exclusive")
+    ttl_s = None if ttl is None else _ttl_s(ttl, key)
+    data = _value(value, file)
+    _check_cluster_name(session)
+    with nullcontext() if ttl_s is None else requiring_coordination(session, "kv put --ttl"):
+        if session.flags.dry_run:
+            _check_write(session, key, if_revision, if_absent=if_absent, ttl_s=ttl_s)
+            plan = {"key": key, "bytes": len(data), **_ttl_field(ttl_s)}
+            session.output.show("plan", plan, [f"would write {len(data)} bytes to {key}{_ttl_words(ttl_s)}"], names=[key])
+            return
+        if not if_absent:
+            held_locks.check_before_write(session, typed_bytes(key), if_revision, ttl_s)
+        send = partial(session.engine.kv_put, typed_bytes(key), data, revision=if_revision, create=if_absent, ttl_s=ttl_s)
+        _write(session, key, "written", send, ttl_s)
+
+
+def _ttl_s(ttl: str, key: str) -> float:
+    ttl_s = parse_duration(ttl, "--ttl", may_be_zero=True)
+    if not TTL_MIN_S <= ttl_s <= TTL_MAX_S:
+        raise usage(f"--ttl must be from {TTL_RANGE}", "for a permanent key, leave out --ttl")
+    if typed_bytes(key).startswith(OWN_PREFIX):
+        raise usage("the keys below raftctl/ cannot expire", "choose another key, or leave out --ttl")
+    return ttl_s
+
+
+def _ttl_field(ttl_s: float | None) -> dict[str, int]:
+    return {} if ttl_s is None else {"ttl_ms": round(ttl_s * 1000)}
+
+
+def _ttl_words(ttl_s: float | None) -> str:
+    return "" if ttl_s is None else f", with a ttl of {ttl_s:g} s"
+
+
+def delete_one(session: Session, key: str, if_revision: int | None) -> None:
+    """Carry out `kv delete KEY`."""
+    _check_cluster_name(session)
+    # With --if-revision, a missing key is a failed condition, and not a deletion that is already done.
+    found = read_key(session, typed_bytes(key)) if if_revision is None else None
+    if if_revision is None and found is None:
+        _show_nothing_to_delete(session, key)
+    elif session.flags.dry_run:
+        _check_write(session, key, if_revision)
+        session.output.show("plan", {"key": key, "changed": True}, [f"would delete {key}"], names=[key])
+    else:
+        if found is None:
+            held_locks.check_before_write(session, typed_bytes(key), if_revision)
+        else:
+            held_locks.check_value(session, typed_bytes(key), found)
+        _write(session, key, "deleted", partial(session.client.kv_delete, typed_bytes(key), revision=if_revision))
+
+
+def _show_nothing_to_delete(session: Session, key: str) -> None:
+    """Say that there is no such key, and advise `--prefix` if the key looks like one."""
+    if session.flags.dry_run:
+        text = f"would delete {key}, but there is no such key"
+        session.output.show("plan", {"key": key, "changed": False}, [text], names=[key])
+        return
+    data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
+    session.output.show("kv-write", data, [f"nothing to delete: there is no key {printable(key)}"], names=[key])
+    prefix = key.removesuffix("*")
+    if prefix and key.endswith(("/", "*")):
+        session.output.note(Advice("to delete all keys with this prefix", Command("kv delete", prefix=prefix)))
+
+
+@timeout_means(_TRY_FOR_S)
+def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "linearizable") -> None:
+    """Print a value. Piped output is byte-exact.
+
+    With -o json, an expiring key also has its ttl, about how much of it is left, and a lock's holder.
+    """
+    _check_consistency(consistency)
+    try:
+        found = until_decided(session, lambda: session.client.kv_get(typed_bytes(key), consistency=consistency))
+    except CtlError as error:
+        if error.code in {"no_leader", "no_quorum"}:
+            error.add_hint("to read a value that may be outdated", Command("kv get", key, consistency="stale"))
+        if error.code != "key_not_found":
+            raise
+        missing = CtlError(error.code, f"there is no key {key}", status=error.status)
+        if key.endswith(("/", "*")) and session.settings.engine is not Engine.ETCD:
+            missing.add_hint("to list the keys with this prefix", Command("kv list", key.rstrip("*")))
+        raise missing from error
+    if session.output.for_people:
+        session.output.raw(found.value)
+        return
+    data = {} if session.settings.output is OutputFormat.NAME else _data_with_ttl(session, key, found, consistency)
+    session.output.show("kv", data, [], names=[key])
+
+
+def _data_with_ttl(session: Session, key: str, found: Value, consistency: str) -> dict[str, object]:
+    """Return the JSON of `kv get`. The value is shown even if its ttl cannot be read."""
+    try:
+        found, ttl = with_ttl(session, typed_bytes(key), found, consistency)
+    except CtlError as error:
+        session.output.warn(f"it is not known whether {printable(key)} has a ttl: {error.message}")
+        ttl = None
+    return _data(key, found.value, found.revision) | ({} if ttl is None else ttl_fields(ttl, found.value))
+
+
+@timeout_means(_TRY_FOR_S, "How long to wait for each page of keys")
+def list_keys(
+    session: Session,
+    prefix: Annotated[str, argument("[PREFIX]", "List only keys with this prefix.")] = "",
+    limit: Annotated[int | None, option("--limit N", "Maximum number of keys; default: all.", min=1)] = None,
+    count: Annotated[bool, option("--count", "Print only the number of keys.")] = False,
+    consistency: ConsistencyOption = "linearizable",
+    expiring: Annotated[bool, option("--expiring", "List only keys with a ttl, and locks' holders.")] = False,
+) -> None:
+    """List keys and values, in byte order.
+
+    With -o name, no values are read. A long list is read in pages, so it is not a snapshot of one
+    moment. -o wide adds each ttl, and about how much of it is left. In JSON, a key with a ttl has
+    "expiring": true. The field is null if a node before 0.8 leaves that open.
+    """
+    _check_consistency(consistency)
+    if count and limit is not None:
+        raise usage("--count and --limit are mutually exclusive")
+    if count:
+        number = (_count_expiring if expiring else count_keys)(session, typed_bytes(prefix), consistency)
+        session.output.show("kv-count", {"prefix": prefix, "count": number}, [str(number)], names=[number])
+        return
+    _show_keys(session, prefix, limit, consistency, only_expiring=expiring)
+
+
+def _count_expiring(session: Session, prefix: bytes, consistency: str) -> int:
+    return sum(len(page.rows) for page in _read_expiring(session, prefix, None, consistency))
+
+
+def _show_keys(session: Session, prefix: str, limit: int | None, consistency: str, *, only_expiring: bool) -> None:
+    """Print the keys with a prefix, each page as soon as it is read."""
+    output_format = session.settings.output
+    shows_ttls = only_expiring or output_format in _FORMATS_WITH_TTLS
+    shows_values = not only_expiring or output_format is OutputFormat.WIDE
+    read = _read_expiring if only_expiring else _read_pages
+    is_complete = True  # only the last page can tell, so `show_pages` asks for this after it has printed all pages
+
+    def pages_to_show() -> Iterator[Page]:
+        nonlocal is_complete
+        key_count = 0
+        for page in read(session, typed_bytes(prefix), limit, consistency):
+            key_count += len(page.rows or page.keys)
+            if key_count == limit and page.next is not None:
+                is_complete = False
+                session.output.warn(f"only the first {limit} keys are shown (--limit)")
+            if output_format is OutputFormat.NAME:
+                yield Page(names=_escaped_texts(page.keys or [row[0] for row in page.rows]))
+            elif session.output.for_people:
+                yield _table_page(page, shows_ttls=shows_ttls, shows_values=shows_values)
+            else:
+                yield _json_page(page, shows_ttls=shows_ttls)
+        if not key_count and prefix.endswith("*"):
+            session.output.note("the prefix includes the *, because a prefix has no wildcards")
+
+    def fields_after_last_page() -> dict[str, object]:
+        return {"complete": is_complete}
+
+    columns = [Column("KEY"), Column("REVISION", right=True)]
+    if shows_ttls:
+        columns += TTL_COLUMNS
+    if shows_values:
+        columns.append(Column("VALUE"))
+    session.output.show_pages("kv-list", columns, pages_to_show(), fields_after_last_page)
+
+
+def _read_pages(session: Session, prefix: bytes, limit: int | None, consistency: str) -> Iterator[KeyPage]:
+    """Yield pages with what the output format shows. Names and the narrow table need no ttls."""
+    page_keys = _ON_TERMINAL if sys.stdout.isatty() else None
+    if session.settings.output in {OutputFormat.TABLE, OutputFormat.NAME}:
+        content = "rows" if session.output.for_people else "keys"
+        yield from pages(session, prefix, content, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True)
+        return
+    reader = ExpiringKeys(session, prefix, consistency, timed=session.settings.output in _FORMATS_WITH_TTLS)
+    has_warned = False
+    for page in reader.pages(prefix, limit=limit, page_keys=page_keys, ahead=True):
+        is_hidden_by_proxy = reader.refusal is not None and not page.limited
+        if is_hidden_by_proxy and not has_warned:
+            session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are listed as permanent keys")
+            has_warned = True
+        yield replace(page, undecided=frozenset()) if is_hidden_by_proxy else page
+
+
+def _read_expiring(session: Session, prefix: bytes, limit: int | None, consistency: str) -> Iterator[KeyPage]:
+    return ExpiringKeys(session, prefix, consistency, timed=True).expiring_pages(prefix, limit=limit)
+
+
+def _table_page(page: KeyPage, *, shows_ttls: bool, shows_values: bool) -> Page:
+    rows = page.rows
+    columns: list[Sequence[str]] = [
+        _escaped_texts([key for key, _value, _revision in rows]),
+        [str(revision) for _key, _value, revision in rows],
+    ]
+    if shows_ttls:
+        ttls = page.ttls()
+        cells = [ttl_cells(ttls.get(key), value, is_undecided=key in page.undecided) for key, value, _revision in rows]
+        columns += zip(*cells, strict=True)
+    if shows_values:
+        columns.append(_escaped_texts([value for _key, value, _revision in rows]))
+    return Page(rows=list(zip(*columns, strict=True)))
+
+
+def _json_page(page: KeyPage, *, shows_ttls: bool) -> Page:
+    rows = page.rows
+    ttls = page.ttls() if shows_ttls else {}
+    marks = page.ttl_marks()
+    items = [item_data(*row) for row in rows]
+    for (key, value, _revision), item in zip(rows, items, strict=True):
+        if key in marks or page.limited:  # programs with a limited credential rely on the field in every row
+            item["expiring"] = marks.get(key, False)
+        if key in ttls:
+            item.update(ttl_fields(ttls[key], value))
+    return Page(items)
+
+
+@timeout_means(_TRY_FOR_S, "How long to wait for each page of keys")
+def show_usage(
+    session: Session,
+    prefix: Annotated[str, argument("[PREFIX]", "Break down only the keys with this prefix.")] = "",
+    consistency: ConsistencyOption = "linearizable",
+) -> None:
+    """Show the number and size of keys by prefix.
+
+    The largest prefix comes first. To look inside it, pass it as PREFIX. A size covers the keys and
+    their values, without the log and the overhead of the database. No values are fetched, except
+    from a node before 0.8.
+    """
+    _check_consistency(consistency)
+    found = read_usage(session, typed_bytes(prefix), consistency)
+    data = {
+        "prefix": prefix,
+        "keys": found.keys,
+        "size_bytes": found.size_bytes,
+        "items": found.prefixes,
+        "other": {"keys": found.other.keys, "size_bytes": found.other.size_bytes},
+    }
+    table = usage_table(found, wide=session.settings.output is OutputFormat.WIDE)
+    session.output.show("kv-usage", data, [table], items=found.prefixes, names=[one.prefix for one in found.prefixes])
+
+
+def item_data(key: bytes, value: bytes, revision: int) -> dict[str, object]:
+    """Return a key with its value and revision, as JSON output has it."""
+    item = _data(key.decode("utf-8", "replace"), value, revision)
+    if _text_if_utf8(key) is None:
+        item["key_base64"] = _base64(key)
+    return item
+
+
+def _data(key: str, value: bytes, revision: int) -> dict[str, object]:
+    return {"key": key, "value_base64": _base64(value), "value": _text_if_utf8(value), "revision": revision}
+
+
+def _escaped_texts(some: Sequence[bytes]) -> list[str]:
+    """Return keys or values as text, with escapes for bytes that are not UTF-8."""
+    try:
+        return list(map(bytes.decode, some))
+    except UnicodeDecodeError:
+        return [one.decode("utf-8", "backslashreplace") for one in some]
+
+
+def _check_cluster_name(session: Session) -> None:
+    """Check `--confirm`. If the option is not given, no node has to be polled.
+
+    Raises:
+        CtlError: `--confirm` names another cluster.
+    """
+    if session.flags.confirm is not None:
+        session.check_name(session.observe().cluster)
+
+
+def _check_write(
+    session: Session, key: str, if_revision: int | None, *, if_absent: bool = False, ttl_s: float | None = None
+) -> None:
+    """Check, for a dry run, what the leader checks when a write arrives. The read needs a quorum, as the write does.
+
+    Raises:
+        CtlError: The write would be refused now.
+    """
+    found = read_key(session, typed_bytes(key))
+    leader = session.observe().leader_id
+    check_role(session, "write", [leader] if leader else [], f"change {printable(key)}")
+    revision = None if found is None else found.revision
+    fails_if_absent = if_absent and found is not None
+    fails_if_revision = if_revision is not None and if_revision != revision
+    if fails_if_absent or fails_if_revision:
+        state = "does not exist" if found is None else f"is at revision {revision}"
+        raise CtlError("precondition_failed", f"the key {printable(key)} {state}", unchanged=True)
+    if found is not None:
+        held_locks.check_value(session, typed_bytes(key), found, ttl_s)
+
+
+def _value(value: str | None, file: Path | None) -> bytes:
+    """Return the bytes to write: the argument VALUE, standard input if VALUE is `-`, or the contents of `--file`."""
+    has_one_source = (value is None) != (file is None)
+    if not has_one_source:
+        raise usage("give a value or --file", Command("kv put", KEY, Placeholder("VALUE")))
+    if value is not None and value != STANDARD_INPUT:
+        return typed_bytes(value)
+    try:
+        source = STANDARD_INPUT if file is None else path_of(str(file), "--file", code="usage")
+        return read_bytes(source, VALUE_BYTES_MAX)
+    except FileNotFoundError as error:
+        raise CtlError("not_found_here", f"there is no file {file}") from error
+    except OSError as error:
+        raise usage(f"{file or 'standard input'} cannot be used as a value: {error.strerror}") from error
+
+
+def _write(session: Session, key: str, verb: str, send: Callable[..., WriteReply], ttl_s: float | None = None) -> None:
+    """Send a write under one request id, and show the result. If its outcome is unknown, the error says how to check."""
+    session.changes.check_with = Command("kv get", key)
+    try:
+        reply = until_decided(session, partial(send, request_id=str(uuid.uuid4())))
+    except CtlError as error:
+        if error.code == "unclear_answer":
+            error.add_hint("then check with", session.changes.check_with)
+        elif error.outcome_unknown:
+            hint = Advice("the write may have taken effect; check with", session.changes.check_with, _LONGER)
+            raise CtlError(error.code, error.message, hint=hint, status=error.status, leader=error.leader) from error
+        raise
+    session.changes.seen()
+    data = {"key": key, "revision": reply.revision, "log_id": reply.log_id, "changed": True, "observed": True}
+    cluster = f" of cluster {printable(session.client.cluster)}" if session.client.cluster else ""
+    line = f"{verb}: {printable(key)} (revision {reply.revision}{cluster}){_ttl_words(ttl_s)}"
+    session.output.show("kv-write", data | _ttl_field(ttl_s), [line], names=[key])
+
+
+def _check_consistency(word: str) -> None:
+    if word not in {"linearizable", "lease", "stale"}:
+        raise usage(f"--consistency {word} is not one of linearizable, lease, stale")
+
+
+def _text_if_utf8(value: bytes) -> str | None:
+    """Return the value as text, None if it is not UTF-8."""
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return None
+
+
+def _base64(value: bytes) -> str:
+    return base64.b64encode(value).decode()

@@ -1,0 +1,519 @@
+"""kv delete, export and import: the commands that may change or copy many keys. Keys below raftctl/ are
+always left out, and expiring keys are not copied.
+
+A deletion by prefix and an import first collect their planned writes in `Changes`. `Keys` counts a group of keys for the
+plan and the report. After the confirmation, a `KeyWriter` sends the writes. It skips each key that a client has changed
+since the plan, and lists that key as `raced`. A key's revision is the log index of its last write.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from itertools import chain, islice
+from pathlib import Path
+from typing import Annotated, BinaryIO, Final, NamedTuple
+
+from raftctl.actions.action import Effect, Plan
+from raftctl.actions.backups.backup_file import opened
+from raftctl.actions.backups.backup_target import UnfinishedFile, check_part_file
+from raftctl.actions.keys import held_locks
+from raftctl.actions.keys.expiring_keys import ExpiringKeys
+from raftctl.actions.keys.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
+from raftctl.actions.keys.key_lines import Completeness, ExportWriter, read_sorted
+from raftctl.actions.keys.key_requests import allowed_prefixes, count_keys, outermost, pages, until_decided
+from raftctl.actions.keys.ttl_effects import TtlEffect, TtlEffects
+from raftctl.actions.perform import approve
+from raftctl.advice import FILE, KEY, Command
+from raftctl.checks.findings import Finding, enforce, finding, unknown, with_overrides
+from raftctl.cluster.lock_holder import holder_in
+from raftctl.cluster.models import KeyPage, index_of
+from raftctl.cluster.observation import Observation
+from raftctl.commands.keys.kv import delete_one
+from raftctl.commands.options import argument, option
+from raftctl.config.paths import path_of
+from raftctl.credentials.secret_files import check_absent
+from raftctl.deadline import timeout_means
+from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.session import Session
+from raftctl.text import counted, for_shell, printable, typed_bytes
+
+_each_request = timeout_means(10.0, "Time for each request")
+_MANY_KEYS: Final = 100
+"""From this number on, an import that replaces most keys of the cluster needs the cluster's name."""
+_LEFT_OUT: Final = "skipped (they belong to raftctl)"
+
+
+@_each_request
+def delete(
+    session: Session,
+    key: Annotated[str | None, argument("[KEY]")] = None,
+    prefix: Annotated[str | None, option("--prefix P", "Delete all keys with this prefix.")] = None,
+    if_revision: Annotated[int | None, option("--if-revision N", "Delete only if the key has this revision.", min=1)] = None,
+) -> None:
+    """Delete a key, or all keys with a prefix.
+
+    The exit code is 0 even if there is no such key. With --prefix, raftctl first finds the matching keys
+    and shows a plan. It then deletes only those keys, in batches. A key that a client changes in the
+    meantime is skipped and listed (exit code 10). An empty prefix also needs --override not-all-keys.
+    """
+    if key is not None and prefix is None:
+        delete_one(session, key, if_revision)
+    elif prefix is not None and key is None and if_revision is None:
+        _delete_prefix(session, prefix)
+    else:
+        raise usage("give either a key, with or without --if-revision, or --prefix", Command("kv delete", KEY))
+
+
+class _Listing(NamedTuple):
+    """The keys that have a prefix.
+
+    Attributes:
+        to_delete: The keys to delete.
+        reserved: The keys below raftctl/, which stay.
+        seen_upto: The listing reflects every write up to this log index. A key with a higher revision may be missing
+            from the plan, and so is not deleted.
+    """
+
+    to_delete: Keys
+    reserved: Keys
+    seen_upto: int
+
+
+def _list_deletions(session: Session, prefix: str, observed: Observation, changes: Changes) -> _Listing:
+    """List the keys that have a prefix, and add their deletions to `changes`."""
+    seen_upto = 0 if observed.leader is None else index_of(observed.leader.committed)
+    to_delete = Keys()
+    reserved = Keys()
+    for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
+        if number == 0:  # the first page is the oldest read, so only its index holds for the whole listing
+            seen_upto = max(seen_upto, page.applied)
+        names = [name for name in page.keys if not name.startswith(OWN_PREFIX)]
+        if len(names) < len(page.keys):
+            reserved.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
+        to_delete.add(*names)
+        changes.add_deletions(names)
+    return _Listing(to_delete, reserved, seen_upto)
+
+
+def _delete_prefix(session: Session, prefix: str) -> None:
+    observed = session.observe_with_leader()
+    cluster = observed.cluster
+    session.check_name(cluster)
+    session.engine.stay_with_cluster()
+    with closing(Changes()) as changes:
+        listing = _list_deletions(session, prefix, observed, changes)
+        if prefix and not listing.to_delete.count and not listing.reserved.count:
+            session.output.note(f"no key begins with {printable(prefix)}; a prefix is compared as it is, without wildcards")
+        if listing.to_delete.count:
+            held_locks.check_prefix(session, typed_bytes(prefix), listing.seen_upto)
+        if not approve(session, _deletion_plan(cluster, prefix, listing)):
+            return
+        writer = _writer(session, prefix)
+        if listing.to_delete.count:
+            command = f"kv delete --prefix {for_shell(prefix)}: {counted(listing.to_delete.count, 'key')}"
+            writer.delete_prefix(typed_bytes(prefix), listing.seen_upto, changes, command)
+        _report_deletion(session, writer, listing)
+
+
+def _deletion_plan(cluster: str, prefix: str, listing: _Listing) -> Plan:
+    to_delete = listing.to_delete
+    measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
+    return Plan(
+        name="delete_prefix",
+        what=f"delete {counted(to_delete.count, 'key')} in cluster {printable(cluster)}",
+        cluster=cluster,
+        tier=Effect(deleted=to_delete.count).tier,
+        has_work=to_delete.count > 0,
+        findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True)],
+        steps=_lines({"deleted": to_delete, _LEFT_OUT: listing.reserved}),
+        details={"prefix": prefix, "deleted": to_delete.count, "keys": to_delete.names},
+    )
+
+
+def _report_deletion(session: Session, writer: KeyWriter, listing: _Listing) -> None:
+    remarks = _lines({"left (created after the plan)": writer.created, _LEFT_OUT: listing.reserved})
+    deleted_by_clients = listing.to_delete.count - writer.deleted - writer.raced.count
+    if deleted_by_clients:
+        remarks.append(f"{counted(deleted_by_clients, 'key')} deleted by a client or expired in the meantime")
+    _report(session, writer, "deleted", remarks, created=writer.created.names, created_count=writer.created.count)
+
+
+class _Exported(NamedTuple):
+    """The number of exported keys, the keys that were skipped for their ttl, and whether the export shows one moment.
+
+    `is_consistent` is None after an early end.
+    """
+
+    keys: int
+    expiring: Keys
+    is_consistent: bool | None
+
+    @property
+    def json_fields(self) -> dict[str, int]:
+        counts = {"keys": self.keys, "expiring": self.expiring.count}
+        return counts if self.is_consistent is None else {**counts, "consistent": self.is_consistent}
+
+    @property
+    def remarks(self) -> list[str]:
+        return _lines({EXPIRING: self.expiring})
+
+
+@_each_request
+def export(
+    session: Session,
+    prefix: Annotated[str, argument("[PREFIX]", "Export only keys with this prefix.")] = "",
+    to: Annotated[Path | None, option("--to FILE", "File to create; default: standard output.")] = None,
+) -> None:
+    """Write keys and values as lines of JSON, for kv import.
+
+    The keys are read in pages, so the export is not a snapshot of one moment. raftctl warns if the
+    cluster took writes during the export. For a consistent copy, use backup save. Keys with a ttl are
+    skipped, because an import would make them permanent.
+    """
+    path = None if to is None or str(to) == "-" else path_of(str(to), "--to", code="usage")
+    check_absent([path] if path else [], "name another file")
+    if path is None:
+        _export_without_file(session, prefix)
+        return
+    if session.flags.dry_run:
+        check_part_file(path)
+        exported = _export(session, typed_bytes(prefix), _discard)
+    else:
+        exported = _export_to_file(session, typed_bytes(prefix), path)
+    line = f"{_export_summary(session, exported.keys)} to {printable(str(path))}"
+    view = [line, *(session.output.prose(f"  {remark}") for remark in exported.remarks)]
+    session.output.show("kv-export", {"file": str(path), **exported.json_fields}, view, names=[path])
+
+
+def _export_without_file(session: Session, prefix: str) -> None:
+    """Export to standard output. The summary goes to standard error, so that it does not become part of the export."""
+    output = session.output
+
+    def print_lines(lines: bytes) -> None:
+        parts = lines.splitlines() if sys.stdout.isatty() else [lines]
+        for part in parts:
+            output.raw(part)
+
+    if session.flags.dry_run:
+        exported = _export(session, typed_bytes(prefix), _discard)
+    else:
+        exported = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())
+    if prefix and not exported.keys and not exported.expiring.count:
+        output.warn(f"no key begins with {printable(prefix)}; to write a file", Command("kv export", to=FILE))
+    if not output.is_stdout_lost:
+        for line in (_export_summary(session, exported.keys), *exported.remarks):
+            output.note(line)
+
+
+def _discard(_data: bytes) -> None:
+    """Take the lines of an export in a dry run."""
+
+
+def _export_summary(session: Session, key_count: int) -> str:
+    verb = "would export" if session.flags.dry_run else "exported:"
+    return f"{verb} {counted(key_count, 'key')}"
+
+
+def _export_to_file(session: Session, prefix: bytes, path: Path) -> _Exported:
+    """Export into a new file, which gets its name only once it is complete."""
+    with closing(UnfinishedFile(path.with_name(f".{path.name}.{os.getpid()}"))) as part:
+        try:
+            exported = _export(session, prefix, part.append)
+            part.sync()
+            check_absent([path], "name another file")
+            part.finish(path)
+        finally:
+            part.remove()
+    return exported
+
+
+def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> _Exported:
+    """Pass the lines of an export to `write`, until the last key or until nobody reads the output any more."""
+    committed_before = _poll_commit_index(session)
+    total = count_keys(session, prefix)
+    reader = ExpiringKeys(session, prefix)
+    undecided = Keys()
+    expiring = Keys()
+    overridden = Keys()
+    writer = ExportWriter(write)
+    with key_progress(session, "exporting", total if has_bar else 0) as bar:
+        page_count = 0
+        for page in reader.pages(prefix, ahead=True):
+            page_count += 1
+            if page.limited and page.undecided:
+                _enforce_ttl_known(session)
+            undecided.add(*sorted(page.undecided))
+            skipped = {one.key for one in page.expiring or ()}
+            if page.limited and "ttl-known" in session.flags.override:  # such an export has every key, on any version
+                overridden.add(*sorted(skipped))
+                skipped.clear()
+            expiring.add(*sorted(skipped))
+            writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX) and key not in skipped)
+            bar.update(writer.count, max(total, writer.count), "keys")
+            if session.output.is_stdout_lost:
+                return _Exported(writer.count, expiring, is_consistent=None)
+        writer.finish()
+        bar.finish()
+    if reader.refusal is not None:
+        session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are exported as permanent keys")
+    elif undecided.count:
+        what = "exported as permanent (a node before 0.8 cannot rule out a ttl)"
+        session.output.warn(undecided.line(what), always=True)
+    if overridden.count:
+        what = "with a ttl exported as permanent"
+        session.output.warn(overridden.line(what), "to skip such keys, leave out --override ttl-known", always=True)
+    # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
+    is_consistent = page_count == 1 or (committed_before is not None and committed_before == _poll_commit_index(session))
+    if not is_consistent:
+        session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
+    return _Exported(writer.count, expiring, is_consistent)
+
+
+def _enforce_ttl_known(session: Session) -> None:
+    """Refuse the export of a limited credential from an earlier node, unless the rule is overridden."""
+    why = "a node before 0.8 does not tell a credential that is limited to prefixes which keys expire"
+    hint = "use a credential for all keys; if no exported key has a ttl, add --override ttl-known"
+    rule = unknown("ttl-known", why, "access to raftctl/ttl/", hint=hint, overridable=True)
+    enforce(with_overrides([rule], session.flags.override), "export keys")
+
+
+def _poll_commit_index(session: Session) -> int | None:
+    session.deadline.restart()
+    leader = session.client.observe().leader
+    return None if leader is None else index_of(leader.committed)
+
+
+@_each_request
+def import_keys(
+    session: Session,
+    file: Annotated[Path, argument("FILE|-", "The exported keys; - reads stdin.")],
+    missing: Annotated[bool, option("--missing", "Import only keys that the cluster does not have.")] = False,
+) -> None:
+    """Write the keys and values that kv export saved.
+
+    The whole file is checked, and a plan is shown, before the first write. Keys are written in batches.
+    A key that a client changes in the meantime is skipped and listed (exit code 10). No key is deleted.
+    Without --missing, a key with a ttl becomes permanent, even if it already has the value.
+
+    The output of kv list -o jsonl, consul kv export and etcdctl get -w json is accepted too. If a line
+    has both value and value_base64, the latter is written, with a warning if the two differ.
+    """
+    with opened(file) as (stream, name), closing(Changes()) as changes:
+        rows, completeness = _read_valid_file(stream, name)
+        _warn_of_ignored_data(session, name, completeness)
+        session.deadline.restart()
+        cluster = until_decided(session, session.observe_with_leader).cluster
+        session.engine.stay_with_cluster()
+        cluster_keys = _ClusterKeys(session)
+        added, replaced, kept, reserved, with_ttl = _compare_with_cluster(cluster_keys, rows, changes, only_missing=missing)
+        session.deadline.restart()
+        replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > cluster_keys.count()
+        if not completeness.keys:
+            session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
+        remarks = _lines({"left unchanged": kept, _LEFT_OUT: reserved})
+        if completeness.expiring:
+            remarks.append(f"{counted(completeness.expiring, 'key')} {EXPIRING}")
+        plan = Plan(
+            name="import_keys",
+            what=f"write {counted(changes.count, 'key')} in cluster {printable(cluster)}",
+            cluster=cluster,
+            tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=replaces_most_keys).tier,
+            has_work=changes.count > 0,
+            findings=[_whole_export(completeness), _ttl_known(completeness)],
+            steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *with_ttl.lines, *remarks],
+            details={
+                "written": changes.count,
+                "replaced": replaced.count,
+                "unchanged": kept.count + with_ttl.left_count,
+                "keys": replaced.names,
+                **with_ttl.json_fields,
+            },
+        )
+        held_locks.warn_of_locks(session, with_ttl.holders)
+        if approve(session, plan):
+            writer = _writer(session)
+            writer.on_raced = with_ttl.withdraw
+            writer.apply(changes, f"kv import: {counted(changes.count, 'key')}", "written")
+            _report(session, writer, "written", [*with_ttl.lines, *remarks], **with_ttl.json_fields)
+
+
+def _read_valid_file(stream: BinaryIO, name: str) -> tuple[Iterator[tuple[bytes, bytes]], Completeness]:
+    """Check the whole file of an import. Return its sorted keys and values, and whether its exports are complete."""
+    completeness = Completeness()
+    rows = read_sorted(stream, name, completeness)
+    first_row_if_any = list(islice(rows, 1))  # `read_sorted` checks and counts all lines before it yields a row
+    return chain(first_row_if_any, rows), completeness
+
+
+def _warn_of_ignored_data(session: Session, name: str, completeness: Completeness) -> None:
+    """Warn of what the file says, but the import will not write."""
+    always = session.output.stderr_takes_text
+    if ranges := completeness.contradictory:
+        noun = "line" if sum(map(len, ranges)) == 1 else "lines"
+        numbers = ", ".join(str(one[0]) if len(one) == 1 else f"{one[0]} to {one[-1]}" for one in ranges)
+        session.output.warn(
+            f"{name}, {noun} {numbers}: the text is ignored, and differs from the base64 form",
+            "to import an edited text, remove its value_base64 or key_base64",
+            always=always,
+        )
+    if completeness.flagged:
+        session.output.warn(f"Consul's flags of {counted(completeness.flagged, 'key')} are not imported", always=always)
+
+
+class _Comparison(NamedTuple):
+    """The keys of an import, by what happens to them.
+
+    Attributes:
+        added: The keys that the cluster does not have.
+        replaced: The keys that get another value.
+        kept: The permanent keys that already have the value, or that `--missing` leaves alone.
+        reserved: The keys below raftctl/, which are not imported.
+        with_ttl: What happens to the keys that have a ttl in the cluster.
+    """
+
+    added: Keys
+    replaced: Keys
+    kept: Keys
+    reserved: Keys
+    with_ttl: TtlEffects
+
+
+def _compare_with_cluster(
+    cluster_keys: _ClusterKeys, rows: Iterable[tuple[bytes, bytes]], changes: Changes, *, only_missing: bool
+) -> _Comparison:
+    """Compare sorted keys and values with those of the cluster, and add the necessary writes to `changes`."""
+    keys = _Comparison(added=Keys(), replaced=Keys(), kept=Keys(), reserved=Keys(), with_ttl=TtlEffects())
+    for key, value in rows:
+        if key.startswith(OWN_PREFIX):
+            keys.reserved.add(key)
+            continue
+        present = cluster_keys.read(key)
+        if present is None:
+            keys.added.add(key)
+            changes.add(Change(key, value, None))
+            continue
+        present_value, revision = present
+        has_ttl = cluster_keys.has_ttl(key)
+        is_equal = present_value == value
+        if only_missing or (is_equal and not has_ttl):
+            if has_ttl is False:
+                keys.kept.add(key)
+            keys.with_ttl.add(key, TtlEffect.LEFT, has_ttl)
+            continue
+        if not is_equal:
+            keys.replaced.add(key)
+        if has_ttl is not False:
+            effect = TtlEffect.MADE_PERMANENT if is_equal else TtlEffect.OVERWRITTEN
+            keys.with_ttl.add(key, effect, has_ttl, holder_in(present_value))
+        changes.add(Change(key, value, revision))
+    return keys
+
+
+def _whole_export(completeness: Completeness) -> Finding:
+    """Return the rule that no export in the file is truncated."""
+    gap = completeness.gap
+    if completeness.is_cut:
+        gap = f"the export ends after {counted(completeness.keys, 'key')}, without its last line"
+    hint = "export the keys again; if you have filtered the file, or want this part anyway, add --override whole-export"
+    return finding(
+        "whole-export", not gap, gap or "the export is complete", "a complete export", hint=hint, overridable=True
+    )
+
+
+def _ttl_known(completeness: Completeness) -> Finding:
+    """Return the rule that the file does not leave open whether a key had a ttl."""
+    required = "a listing that marks expiring keys"
+    if not completeness.unknown_ttl:
+        return finding("ttl-known", True, 'no key has "expiring": null', required, overridable=True)
+    why = f"the listing could not tell whether {counted(completeness.unknown_ttl, 'key')} had a ttl"
+    hint = "list the keys again, from nodes of 0.8 or later; to import them as permanent keys, add --override ttl-known"
+    return unknown("ttl-known", why, required, hint=hint, overridable=True)
+
+
+class _ClusterKeys:
+    """Reads the cluster's keys for a caller that asks in ascending order, so that one page at a time is enough.
+
+    A credential that is limited to prefixes cannot list all keys. The node's refusal names the prefixes, and from
+    then on each page is read below one of them.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._reader = ExpiringKeys(session)
+        self._prefixes = [b""]
+        self._prefix_of_page = b""
+        self._page: KeyPage | None = None
+        self._rows_of_page: dict[bytes, tuple[bytes, int]] = {}
+        self._ttl_marks: dict[bytes, bool | None] = {}
+
+    def read(self, key: bytes) -> tuple[bytes, int] | None:
+        """Return the value and the revision of a key, or None if the cluster does not have it."""
+        try:
+            return self._read_from_page(key)
+        except CtlError as error:
+            if self._prefixes != [b""] or not (allowed := allowed_prefixes(error)):
+                raise
+        self._prefixes = outermost(allowed)
+        self._page = None
+        return self._read_from_page(key)
+
+    def has_ttl(self, key: bytes) -> bool | None:
+        """Return whether the key that was read last has a ttl, or None if that is undecided."""
+        return self._ttl_marks.get(key, False)
+
+    def count(self) -> int:
+        """Return the number of keys that the caller may read."""
+        return sum(count_keys(self._session, prefix) for prefix in self._prefixes)
+
+    def _read_from_page(self, key: bytes) -> tuple[bytes, int] | None:
+        if self._page is None or not key.startswith(self._prefix_of_page):
+            self._page = None
+            # If no prefix fits, the key stands in for one, so that the node's refusal names it.
+            self._prefix_of_page = next(filter(key.startswith, self._prefixes), key)
+        while self._page is None or _ends_before(self._page, key):
+            self._page = _page_near(self._reader, self._prefix_of_page, key, previous=self._page)
+            self._rows_of_page = {name: (value, revision) for name, value, revision in self._page.rows}
+            self._ttl_marks = self._page.ttl_marks()
+        return self._rows_of_page.get(key)
+
+
+def _ends_before(page: KeyPage, key: bytes) -> bool:
+    """Return whether a key lies beyond a page. The last page, which has no `next`, covers all further keys."""
+    last_covered_key = page.next
+    return last_covered_key is not None and last_covered_key < key
+
+
+def _page_near(reader: ExpiringKeys, prefix: bytes, key: bytes, *, previous: KeyPage | None) -> KeyPage:
+    """Read a page that begins shortly before `key`, but not before the end of the `previous` page."""
+    # A page excludes the key `after`. To include `user/42`, ask for the keys after `user/4`, which sorts before it.
+    after = key[:-1]
+    if previous is not None and previous.next is not None:
+        after = max(after, previous.next)
+    return next(reader.pages(prefix, after=after, page_keys=2000))
+
+
+def _lines(keys_by_label: dict[str, Keys]) -> list[str]:
+    """Return a line for each group of keys that is not empty."""
+    return [keys.line(label) for label, keys in keys_by_label.items() if keys.count]
+
+
+def _writer(session: Session, prefix: str = "") -> KeyWriter:
+    """Return a writer of keys, and record the command with which the operator can check its effect."""
+    arguments = [prefix] if prefix else []
+    session.changes.check_with = Command("kv list", *arguments, count=True)
+    return KeyWriter(session)
+
+
+def _report(session: Session, writer: KeyWriter, verb: str, remarks: list[str], **fields: object) -> None:
+    """Print the result, and set the exit code. `verb` is "written" or "deleted", and `fields` are added to the JSON."""
+    raced = writer.raced
+    count = writer.written + writer.deleted
+    if raced.count:
+        session.exit_code = ExitCode.DEGRADED
+    skipped = _lines({"skipped (changed or expired in the meantime)": raced})
+    view = [f"{verb}: {counted(count, 'key')}", *(f"  {line}" for line in skipped + remarks)]
+    data = {verb: count, "skipped": raced.names, "skipped_count": raced.count, "changed": count > 0, **fields}
+    session.output.show(f"kv-{verb}", data, list(map(session.output.prose, view)), names=[count])

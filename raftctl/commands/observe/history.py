@@ -1,0 +1,147 @@
+"""history: elections, changes of members and operators' actions of the whole cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Annotated
+
+from raftctl.actions.reports.node_reports import Reports
+from raftctl.cluster.history import KINDS, Event, clock_conflicts, merged
+from raftctl.cluster.models import AuditLines
+from raftctl.commands.options import option
+from raftctl.config.durations import parse_duration
+from raftctl.errors import usage
+from raftctl.output.tables import Cell, Column, Table, Tone
+from raftctl.session import Session
+from raftctl.text import counted, human_seconds
+
+_SHOWN = 30
+_CLOCKS_APART_S = 5.0
+"""A leader records an event within this time of its followers, even under load."""
+_TIME_WIDTH = len("2026-01-01T00:00:00")
+
+
+def history(
+    session: Session,
+    since: Annotated[str | None, option("--since TIME", "Maximum age of events, such as 12h or 7d.")] = None,
+    kind: Annotated[
+        list[str] | None, option("--kind KIND", "Kind of event to show: election, members, action or start; repeatable.")
+    ] = None,
+    limit: Annotated[
+        int | None, option("--limit N", f"Show only the last N events; a table shows {_SHOWN} by default.", min=1)
+    ] = None,
+) -> None:
+    """List elections, membership changes and operators' actions.
+
+    raftctl merges the audit logs of all reachable nodes, even without a leader. Add -o wide to see the
+    individual steps of runbooks. This command needs the operate role.
+    """
+    if wrong := sorted(set(kind or ()) - set(KINDS)):
+        raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")
+    begin = _earliest_time(since)
+    logs = Reports(session.observe(), "history", session.engine.audit_lines)
+    logs.require_any(session)
+    _warn_of_missing_events(session, logs.found, begin)
+    has_incomplete_logs = bool(session.output.warnings)  # the calls above warn of a missing or shortened log
+    lines_of_nodes = [log.items for log in logs.found.values()]
+    nodes = sorted(logs.found)
+    clock_warnings = [*_conflict_warnings(lines_of_nodes, begin), *_wrong_clock_warnings(session, nodes)]
+    for text in clock_warnings:
+        session.output.warn(text)
+    may_have_cut_by_wrong_time = since is not None and bool(clock_warnings)
+    may_lack_events = has_incomplete_logs or may_have_cut_by_wrong_time
+    kinds = kind or KINDS
+    matching = [one for one in merged(lines_of_nodes) if one.at >= begin and one.kind in kinds]
+    events = _shortened(session, matching, limit, has_since=since is not None)
+    data = {"items": events, "nodes": nodes, "complete": not may_lack_events}
+    session.output.show("history", data, [_table(events)], items=events, names=[one.what for one in events])
+
+
+def _shortened(session: Session, events: list[Event], limit: int | None, *, has_since: bool) -> list[Event]:
+    """Return the events to show. A table folds runs unless it is wide, and has a default limit unless --since is given."""
+    for_people = session.output.for_people
+    if for_people and not session.output.wide:
+        events = _runs_folded(events)
+    if limit is not None:
+        return _latest(session, events, limit)
+    if for_people and not has_since:
+        return _latest(session, events, _SHOWN)
+    return events
+
+
+def _earliest_time(since: str | None) -> str:
+    """Return the time of the oldest event to show, in the form of the audit logs. "" sorts before every time."""
+    if since is None:
+        return ""
+    now = datetime.now(UTC)
+    age_s = min(parse_duration(since, "--since"), now.timestamp())  # go back no further than 1970
+    return (now - timedelta(seconds=age_s)).isoformat()
+
+
+def _warn_of_missing_events(session: Session, logs: Mapping[int, AuditLines], begin: str) -> None:
+    """Warn of each node that has sent only the end of its log, unless that end reaches back to `begin`."""
+    for node, log in logs.items():
+        if log.complete:
+            continue
+        oldest = str(log.items[0].get("at"))
+        if oldest > begin:
+            session.output.warn(f"events that node {node} recorded before {oldest} are only in its file audit.jsonl")
+
+
+def _conflict_warnings(logs: Sequence[Sequence[Mapping[str, object]]], begin: str) -> list[str]:
+    """Return one warning if the recorded times since `begin` contradict each other."""
+    conflicts = [one for one in clock_conflicts(logs, _CLOCKS_APART_S) if one.earlier >= begin]
+    if not conflicts:
+        return []
+    latest_conflict = max(conflicts)  # conflicts are tuples that begin with a time
+    return [str(latest_conflict)]
+
+
+def _wrong_clock_warnings(session: Session, nodes: Sequence[int]) -> list[str]:
+    """Ask the nodes for the time, and return a warning for each clock that is wrong now."""
+    warnings = []
+    # A clock's offset is known only as a range, which is negative if the clock is behind. The end that is closer to zero
+    # is certain: (7, 8) is at least 7 s ahead, and (-8, -7) is at least 7 s behind.
+    for node, (least_ahead_s, most_ahead_s) in session.client.clocks(nodes).items():
+        apart_s = max(least_ahead_s, -most_ahead_s)
+        if apart_s > _CLOCKS_APART_S:
+            side = "ahead of" if least_ahead_s > 0 else "behind"
+            warnings.append(f"the clock of node {node} is {human_seconds(apart_s)} {side} this machine's clock")
+    return warnings
+
+
+def _runs_folded(events: Sequence[Event]) -> list[Event]:
+    """Return the events, with all actions of one operator in a run folded into one event, at the place of the first."""
+    folded: list[Event] = []
+    seen: set[tuple[str, str | None]] = set()
+    for one in events:
+        if one.kind != "action" or not one.run:
+            folded.append(one)
+        elif (one.run, one.who) not in seen:
+            seen.add((one.run, one.who))
+            what = f"{one.command} (run {one.run})" if one.command else f"run {one.run}"
+            folded.append(Event(at=one.at, kind=one.kind, node=one.node, what=what, who=one.who, reason=one.reason))
+    return folded
+
+
+def _latest(session: Session, events: list[Event], count: int) -> list[Event]:
+    """Return the last events, and say how many are left out."""
+    if len(events) > count:
+        session.output.note(f"{counted(len(events) - count, 'earlier event')} not shown; see --limit and --since")
+    return events[-count:]
+
+
+def _table(events: Sequence[Event]) -> Table:
+    columns = [Column("TIME (UTC)", least=_TIME_WIDTH), Column("WHO"), Column("WHAT AND WHY")]
+    return Table(columns, [[one.at[:_TIME_WIDTH].replace("T", " "), one.who or "-", _sentence(one)] for one in events])
+
+
+def _sentence(event: Event) -> Cell:
+    has_failed = event.outcome not in {None, "done", "accepted"}
+    text = event.what + (f": {event.cause}" if event.cause else "")
+    if has_failed:
+        text += " (no result recorded)" if event.outcome == "unfinished" else f" (failed: {event.outcome})"
+    if event.reason:
+        text += f' "{event.reason}"'
+    return Cell(text, Tone.WARN if has_failed else Tone.PLAIN)

@@ -1,0 +1,1 @@
+"""Commands that change a running cluster: triggers, members, maintenance and runbooks."""

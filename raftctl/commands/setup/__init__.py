@@ -1,0 +1,1 @@
+"""Commands that create and install a cluster, on machines or locally."""

@@ -1,0 +1,138 @@
+"""Every command that breaks a held lock names its holder, and works as it does on any other key."""
+
+from __future__ import annotations
+
+import httpx
+import msgspec
+import pytest
+
+from raft_engine.common.ttl_keys import TtlRecord, encode_record, record_key
+from raftctl.actions.keys import held_locks
+from raftctl.cluster.lock_holder import LockHolder
+from tests.messages import mentions
+from tests.raftctl.backups import backup_of
+from tests.raftctl.fake_cluster import problem, timeout_of
+
+KEY = b"jobs/mail"
+HELD = (msgspec.json.encode(LockHolder("ann@web1", 42, "x")), 5)
+BREAKING = [
+    "kv put jobs/mail v",
+    "kv put jobs/mail v --ttl 14s",
+    "kv put jobs/mail v --if-revision 5",
+    "kv delete jobs/mail",
+    "kv delete jobs/mail --if-revision 5",
+    "kv delete --prefix jobs/ --yes --confirm demo",
+    "kv import export --yes --confirm demo",
+    "backup restore-keys backup --only jobs/mail --yes --confirm demo",
+    "backup restore-keys other --prefix jobs/ --delete-newer --yes --confirm demo",
+]
+
+
+@pytest.fixture(autouse=True)
+def lock(cluster, tmp_path, monkeypatch):
+    record = encode_record(TtlRecord(KEY, 15_000, 0))
+    cluster.keys |= {KEY: HELD, record_key(KEY): (record, 5), b"jobs/a": (b"v", 3)}
+    monkeypatch.setattr(held_locks, "PAGE_KEYS", 1)
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "export").write_text('{"key": "jobs/mail", "value": "v"}\n')
+    (tmp_path / "backup").write_bytes(backup_of({KEY: b"v"}))
+    (tmp_path / "other").write_bytes(backup_of({b"jobs/a": b"v"}))
+
+
+@pytest.fixture(params=["present", "earlier"])
+def any_release(request, cluster, monkeypatch):
+    if request.param == "earlier":
+        monkeypatch.setattr(cluster, "_page_with_expiry", lambda _query: problem(400, "unknown_parameter"))
+
+
+def warns(text):
+    return mentions(" ".join(text.split()), "jobs/mail", "ann@web1", "pid 42", "two jobs")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", BREAKING)
+def test_the_holder_is_named_even_with_quiet(cluster, any_release, raftctl, line):
+    assert warns(raftctl(f"{line} --quiet", code=0).err)
+    assert cluster.keys.get(KEY) != HELD
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", BREAKING)
+def test_a_dry_run_has_the_warning_in_its_document(cluster, raftctl, line):
+    ran = raftctl(f"{line} --dry-run -o json")
+    assert warns(" ".join(ran.document["warnings"]))
+    assert (ran.err, cluster.keys[KEY]) == ("", HELD)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", BREAKING)
+def test_a_permanent_copy_of_a_lock_is_not_held(cluster, raftctl, line):
+    del cluster.keys[record_key(KEY)]
+    assert "two jobs" not in raftctl(f"{line} -o json").out
+
+
+@pytest.mark.parametrize(
+    ("line", "code"),
+    [
+        ("kv put jobs/mail stopped --ttl 15s", 0),
+        ("kv put jobs/mail stopped --ttl 1m", 0),
+        ("kv put jobs/mail v --if-absent", 6),
+        ("kv delete jobs/mail --if-revision 4", 6),
+        ("kv delete --prefix jobs/a --yes --confirm demo", 0),
+        ("kv import export --missing --yes --confirm demo", 0),
+    ],
+)
+def test_a_safe_command_draws_no_warning(any_release, raftctl, line, code):
+    assert "warning" not in raftctl(line, code=code).err
+
+
+def test_the_holder_is_named_during_an_election(cluster, raftctl, monkeypatch):
+    answer = cluster._key_value
+
+    def without_leader(request):
+        return problem(503, "no_leader") if request.url.params.get("consistency") == "linearizable" else answer(request)
+
+    monkeypatch.setattr(cluster, "_key_value", without_leader)
+    assert warns(raftctl("kv put jobs/mail v").err)
+
+
+@pytest.mark.parametrize("timeout", ["0", "1s"])
+@pytest.mark.parametrize("hangs", [False, True])
+@pytest.mark.parametrize("line", ["kv put jobs/mail v", "kv delete --prefix jobs/ --yes --confirm demo"])
+def test_a_check_that_fails_does_not_fail_the_write(cluster, raftctl, clock, monkeypatch, line, hangs, timeout):
+    answer = cluster._key_value
+
+    def fail_check(request):
+        if request.method != "GET" or request.url.params.get("packed") in {"keys", "revisions"}:
+            return answer(request)
+        if hangs:
+            clock.sleep(timeout_of(request))
+            raise httpx.ReadTimeout("slow")
+        return problem(403, "forbidden")
+
+    monkeypatch.setattr(cluster, "_key_value", fail_check)
+    raftctl(f"{line} --timeout {timeout}", code=0)
+    assert cluster.keys.get(KEY) != HELD
+
+
+@pytest.mark.parametrize("read_s", [0.15, 60])
+@pytest.mark.parametrize("line", ["kv put jobs/mail v", "kv delete jobs/mail --if-revision 5"])
+def test_the_write_keeps_all_its_time(cluster, raftctl, clock, line, read_s):
+    def delay(request):
+        if request.url.path.startswith("/v1/kv"):
+            needed_s = read_s if request.method == "GET" else 0.95
+            clock.sleep(min(needed_s, timeout_of(request)))
+            if needed_s > timeout_of(request):
+                raise httpx.ReadTimeout("slow")
+
+    cluster.hooks.append(delay)
+    assert warns(raftctl(f"{line} --timeout 1s", code=0).err) == (read_s < 1)
+
+
+def test_a_prefix_deletion_reads_no_permanent_value(cluster, any_release, raftctl):
+    urls = []
+    cluster.hooks.append(lambda request: urls.append(request.url))
+    assert warns(raftctl("kv delete --prefix jobs/ --yes --confirm demo").err)
+    lists = {(one.params["prefix"], one.params.get("expiry")) for one in urls if one.params.get("packed") == "rows"}
+    assert lists - {("raftctl/ttl/", None)} == {("jobs/", "only")}
+    assert "/v1/kv/jobs/a" not in {one.path for one in urls}
