@@ -9,11 +9,7 @@ import re
 from functools import cache
 from importlib import import_module
 
-from raft_engine.common.moved_modules import keep_released_paths
-
 __version__ = "0.8.0"
-
-keep_released_paths({"raft_engine.node_config": "raft_engine.server.node_config"})
 
 
 @cache

@@ -24,7 +24,7 @@ def test_a_released_helm_chart_finds_what_it_imports_from_a_newer_image(name):
     [
         ("kv.disk_store", "kv.disk.disk_store"),
         ("kv.connections", "kv.sqlite.connections"),
-        ("node_config", "server.node_config"),
+        ("kv.database", "kv.sqlite.database"),
     ],
 )
 def test_a_moved_module_keeps_its_released_path(released, present):
