@@ -28,6 +28,7 @@ from concurrent.futures import Future
 from threading import Condition, Thread
 from typing import Final
 
+from raft_engine.common.system.pacer import awaited
 from raft_engine.kv.hashing import Hashes, Hashing, digest_steps
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.views import View
@@ -83,6 +84,10 @@ class Digest:
         """Whether the thread has begun the computation."""
         self.is_requested = False
         """Whether a caller has requested this digest."""
+        self.is_awaited = Hashing.QUICK in hashing
+        """Whether an operator or a transfer waits for this digest, so that its read does not pause. That holds from
+        the start for the mark of a rebuild, and never for the scrub's own reads.
+        """
         self.created_at = time.monotonic()
         """The time from which the wait for a request is counted."""
         self.view: View | None = view
@@ -96,8 +101,9 @@ class Digest:
         assert steps is not None, "a digest that is over has no turn"
         begun = time.monotonic()
         try:
-            while go_on():
-                next(steps)
+            with awaited(lambda: self.is_awaited):
+                while go_on():
+                    next(steps)
         except StopIteration as end:
             hashes: Hashes = end.value
             self.quick_hash = hashes.quick

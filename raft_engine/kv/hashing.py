@@ -1,8 +1,7 @@
 """The digest of a view: a SHA-256 that a second thread computes while the next blocks are read.
 
 Reading and hashing large values take about equally long, and both release the GIL. The second thread
-is used only while no client is served, so that a digest does not take two processors from clients. The leader's
-digest in a rebuild is the exception: the whole run waits for it, and the thread can hash while the reader pauses.
+is used only while the read does not pause for clients.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from raft_engine.common.quick_hash import QuickHash
-from raft_engine.common.system.pacer import DEMAND, ReadPacer, RebuildPacer, paced
+from raft_engine.common.system.pacer import ReadPacer, paced
 from raft_engine.common.system.threads import Workers
 from raft_engine.kv.stream import encode_body
 from raft_engine.kv.views import View
@@ -44,11 +43,10 @@ class Hashes(NamedTuple):
 def digest_steps(view: View, hashing: Hashing = Hashing.SHA256) -> Generator[None, None, Hashes]:
     """Read the view, yielding after each block, and return its hashes."""
     wants_sha256 = Hashing.SHA256 in hashing
-    is_for_rebuild = Hashing.QUICK in hashing
-    with closing(view), closing(OverlappedHash(is_urgent=is_for_rebuild)) as digest:
-        quick = QuickHash() if is_for_rebuild else None
-        is_source_of_rebuild = is_for_rebuild and wants_sha256  # the witness has half as much to do
-        for block in paced(encode_body(view), RebuildPacer() if is_source_of_rebuild else ReadPacer()):
+    quick = QuickHash() if Hashing.QUICK in hashing else None
+    pacer = ReadPacer()
+    with closing(view), closing(OverlappedHash(pacer)) as digest:
+        for block in paced(encode_body(view), pacer):
             if wants_sha256:
                 digest.update(block)
             if quick is not None:
@@ -60,8 +58,8 @@ def digest_steps(view: View, hashing: Hashing = Hashing.SHA256) -> Generator[Non
 class OverlappedHash:
     """The SHA-256 of a series of blocks. One thread at a time may use it, and must close it."""
 
-    def __init__(self, *, is_urgent: bool = False) -> None:
-        self._is_urgent = is_urgent
+    def __init__(self, pacer: ReadPacer) -> None:
+        self._pacer = pacer
         self._hash = hashlib.sha256()
         self._size_bytes = 0
         self._thread = Workers(1, "kv-hash")
@@ -69,8 +67,7 @@ class OverlappedHash:
 
     def update(self, block: bytes) -> None:
         self._size_bytes += len(block)
-        may_overlap = self._is_urgent or not DEMAND.factor  # the factor is 0 while no client is served
-        if self._size_bytes > THREAD_FROM_BYTES and may_overlap:
+        if self._size_bytes > THREAD_FROM_BYTES and not self._pacer.factor:
             self._wait(WAITING_BLOCKS_MAX - 1)
             with suppress(RuntimeError):  # no thread can be started
                 self._waiting.append(self._thread.submit(self._hash.update, block))

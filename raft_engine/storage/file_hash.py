@@ -6,18 +6,19 @@ from collections.abc import Callable
 from typing import Final
 
 from raft_engine.common.quick_hash import QuickHash
-from raft_engine.common.system.pacer import RebuildPacer, paced
+from raft_engine.common.system.pacer import awaited, paced
 
 _STEP_BYTES: Final = 1024 * 1024
 
 
 def file_hash(read: Callable[[int, int], bytes], size_bytes: int) -> str:
-    """Return the hash of a file in hexadecimal. Blocks, and pauses for clients.
+    """Return the hash of a file in hexadecimal. Blocks, and makes no pauses, because a rebuild waits for it.
 
     Args:
         read: Returns the bytes at an offset, given their number. It may raise an error to end the work.
     """
     quick = QuickHash()
-    for offset in paced(range(0, size_bytes, _STEP_BYTES), RebuildPacer()):
-        quick.update(read(offset, min(_STEP_BYTES, size_bytes - offset)))
+    with awaited():
+        for offset in paced(range(0, size_bytes, _STEP_BYTES)):
+            quick.update(read(offset, min(_STEP_BYTES, size_bytes - offset)))
     return quick.finish()

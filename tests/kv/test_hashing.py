@@ -23,23 +23,21 @@ def test_blocks_are_hashed_in_order_while_clients_come_and_go(monkeypatch, has_t
     def refuse(_thread):
         raise RuntimeError("can't start new thread")
 
-    dice, demand = random.Random(1), SimpleNamespace(factor=0)
-    monkeypatch.setattr(hashing, "DEMAND", demand)
+    dice, pacer = random.Random(1), SimpleNamespace(factor=0)
     monkeypatch.setattr(hashing, "THREAD_FROM_BYTES", 10_000)
     if not has_threads:
         monkeypatch.setattr(Thread, "start", refuse)
     blocks = [dice.randbytes(dice.randrange(8000)) for _ in range(200)]
-    with closing(hashing.OverlappedHash()) as digest:
+    with closing(hashing.OverlappedHash(pacer)) as digest:
         for block in blocks:
-            demand.factor = dice.random() < 0.1
+            pacer.factor = dice.random() < 0.1
             digest.update(block)
         assert digest.hexdigest() == hashlib.sha256(b"".join(blocks)).hexdigest()
 
 
-@pytest.mark.parametrize("is_urgent", [True, False])
-def test_only_an_urgent_hash_takes_a_second_thread_from_clients(monkeypatch, is_urgent):
-    monkeypatch.setattr(hashing, "DEMAND", SimpleNamespace(factor=1))
+@pytest.mark.parametrize(("factor", "has_second_thread"), [(0, True), (1, False)])
+def test_a_read_that_pauses_for_clients_takes_no_second_thread_from_them(monkeypatch, factor, has_second_thread):
     monkeypatch.setattr(hashing, "THREAD_FROM_BYTES", 0)
-    with closing(hashing.OverlappedHash(is_urgent=is_urgent)) as digest:
+    with closing(hashing.OverlappedHash(SimpleNamespace(factor=factor))) as digest:
         digest.update(b"block")
-        assert bool(digest._waiting) == is_urgent
+        assert bool(digest._waiting) == has_second_thread

@@ -10,6 +10,7 @@ from subprocess import PIPE
 
 import pytest
 
+from raft_engine.common.system import pacer
 from raft_engine.kv.disk import disk_store
 from raft_engine.kv.hashing import OverlappedHash
 from raft_engine.kv.sqlite.database import Pinned
@@ -140,3 +141,29 @@ async def test_the_preparation_of_a_killed_run_holds_for_one_mark_and_expires(cl
 async def test_the_target_of_an_older_raftctl_can_be_a_witness(cluster):
     await cluster.prepare(cluster.target, "target")
     assert (await cluster.digest_at_new_mark(cluster.target)).is_success
+
+
+@pytest.fixture
+def factors(monkeypatch):
+    """The pause after each step of a read, as a multiple of the step, on nodes that are busy with clients."""
+    found = []
+    monkeypatch.setattr(pacer.Demand, "factor", 1.0)
+    monkeypatch.setattr(pacer.ReadPacer, "pause", lambda self: found.append(self.factor))
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("side", ["source", "witness"])
+async def test_the_read_for_a_rebuild_does_not_pause(cluster, factors, side):
+    for node in cluster.nodes:
+        await cluster.prepare(
+            node, side if node == cluster.source else "target", quick=True, keep_state=True, early_copy=True
+        )
+    await cluster.digest_at_new_mark(cluster.source)
+    assert set(factors) == {0}
+
+
+@pytest.mark.slow
+async def test_the_read_of_the_scrub_pauses(cluster, factors):
+    await asyncio.wrap_future(cluster.nodes[cluster.source].store.digest_view().value)
+    assert set(factors) == {1}

@@ -13,17 +13,19 @@ If there has been no report for 50 ms, the work does not pause. Otherwise each s
 pause of 0.25 to 9 times the step's duration. Each report of a late timer or sync doubles that
 factor, and each report without such a delay reduces the factor by a tenth.
 
-A read of the whole state pauses for no longer than it works (`ReadPacer`). Such a read also shows that it makes
-progress (`is_reading`), so that a client can tell a large state from a node that hangs.
+A read of the whole state pauses for no longer than it works (`ReadPacer`), and not at all while a caller waits for it
+(`awaited`). Such a read also shows that it makes progress (`is_reading`), so that a client can tell a large state from
+a node that hangs.
 """
 
 from __future__ import annotations
 
 import math
-import resource
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import ClassVar, Final, TypeVar
 
 T = TypeVar("T")
@@ -82,6 +84,7 @@ class Demand:
 
 DEMAND: Final = Demand()
 """One object for the whole process, because all engines of a process share the GIL."""
+_is_awaited: Final[ContextVar[Callable[[], bool]]] = ContextVar("is_awaited", default=lambda: False)
 
 
 class Pacer:
@@ -98,6 +101,11 @@ class Pacer:
         self._hurry = hurry or threading.Event()
         self._begun = time.monotonic()
 
+    @property
+    def factor(self) -> float:
+        """The pause after a step that ends now, as a multiple of the step's duration."""
+        return min(DEMAND.factor, self._factor_max)
+
     def begin_step(self) -> None:
         """Do not count the time since the last step, in which the work had to wait anyway."""
         self._begun = time.monotonic()
@@ -106,20 +114,17 @@ class Pacer:
         """End a step, and pause if clients are being served. Blocks."""
         took_s = time.monotonic() - self._begun
         if took_s >= STEP_MIN_S:
-            pause_s = self._pause_after(took_s, factor=min(DEMAND.factor, self._factor_max))
+            pause_s = took_s * self.factor
             if pause_s > 0:
                 self._hurry.wait(min(pause_s, PAUSE_MAX_S))
             self.begin_step()
-
-    def _pause_after(self, took_s: float, factor: float) -> float:
-        return factor * took_s
 
 
 class ReadPacer(Pacer):
     """Paces a read of the whole state, for a digest, a backup, a snapshot or a transfer.
 
-    An operator or a follower usually waits for such a read. Longer pauses would not even help the clients, because
-    their changes pile up behind the read's view, and have to be written when it ends.
+    Long pauses would not help the clients, because their changes pile up behind the read's view, and have to be
+    written when the read ends.
     """
 
     progressed_at: ClassVar[float] = -math.inf
@@ -128,6 +133,10 @@ class ReadPacer(Pacer):
     def __init__(self, hurry: threading.Event | None = None) -> None:
         super().__init__(hurry, READ_FACTOR_MAX)
         self._is_long_from = time.monotonic() + LONG_READ_S
+
+    @property
+    def factor(self) -> float:
+        return 0.0 if _is_awaited.get()() else super().factor
 
     def note_progress(self) -> None:
         """Record a step for `is_reading`, without a pause."""
@@ -140,32 +149,14 @@ class ReadPacer(Pacer):
         super().pause()
 
 
-class RebuildPacer(ReadPacer):
-    """Paces a read for which a whole rebuild waits. Only the thread that has created the pacer may use it.
-
-    On a busy leader, most of a step is spent waiting for the GIL or a processor. Clients have had that time, so it counts
-    as a pause. That does not hold for a step that may have waited for the disk, which the clients need too.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.begin_step()
-
-    def begin_step(self) -> None:
-        super().begin_step()
-        self._computed_before_s = time.thread_time()
-        self._disk_reads_before = disk_reads()
-
-    def _pause_after(self, took_s: float, factor: float) -> float:
-        has_used_disk = disk_reads() > self._disk_reads_before
-        worked_s = took_s if has_used_disk else min(took_s, time.thread_time() - self._computed_before_s)
-        waited_s = took_s - worked_s
-        return factor * worked_s - waited_s
-
-
-def disk_reads() -> int:
-    """Return how many blocks this thread has read from a disk. Systems other than Linux count the whole process."""
-    return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock
+@contextmanager
+def awaited(condition: Callable[[], bool] = lambda: True) -> Iterator[None]:
+    """Let the reads of this thread run without pauses while `condition` holds, because a caller waits for them."""
+    token = _is_awaited.set(condition)
+    try:
+        yield
+    finally:
+        _is_awaited.reset(token)
 
 
 def is_reading() -> bool:

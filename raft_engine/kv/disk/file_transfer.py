@@ -204,6 +204,7 @@ class HeldDatabase:
         with self._lock:
             if self._digest is None and self.for_digest.is_open:
                 self._digest = self.mark(self.for_digest)
+                self._digest.is_awaited = True
 
     @property
     def is_checking(self) -> bool:
@@ -258,7 +259,7 @@ class HeldDatabase:
             return False
         if self._digest.is_over:
             return True
-        return self.for_digest.share_read >= _WORTH_WAITING_SHARE  # pauses for clients at most double the time of the rest
+        return self.for_digest.share_read >= _WORTH_WAITING_SHARE
 
     # --- sending a copy ---------------------------------------------------------------------------
 

@@ -6,19 +6,24 @@ so the check would wait for the disk once for each page.
 
 from __future__ import annotations
 
+import resource
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final
 
 import apsw
 
-from raft_engine.common.system.pacer import disk_reads
 from raft_engine.kv.sqlite.read_hook import DATABASE_FILE, can_hook_reads, hooked_reads, prefetcher
 
 PART_BYTES: Final = 480 * 1024
 """This must not be a power of two, because the checksum VFS would take such a read for one damaged page."""
 _UNCACHED_FROM_BLOCKS: Final = 2048
 """A check that has read less than this from the disk, in blocks of 512 bytes, needs no help."""
+
+
+def disk_reads() -> int:
+    """Return how many blocks this thread has read from a disk. Systems other than Linux count the whole process."""
+    return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock
 
 
 class BackwardReadAhead:

@@ -73,6 +73,7 @@ async def digest(call: Call) -> Reply:
         state_digest = await _digest_of_current_state(call, store)
     else:
         state_digest = await _digest_of_mark(call, store)
+    state_digest.is_awaited = True
     # Another thread computes the value, and other requests share its future. With a plain `await`, a cancelled
     # request would cancel that future for all of them. `asyncio.wait` does not.
     value = asyncio.wrap_future(state_digest.value)

@@ -74,22 +74,15 @@ def test_a_read_gets_half_of_the_time_however_late_the_event_loop_is(machine, mo
     assert machine.paused == pytest.approx([0.002, 0.004])
 
 
-@pytest.mark.parametrize(
-    ("computed_ms", "blocks_read", "pause_ms"),
-    [(4, 0, 4), (3, 0, 2), (1, 0, 0), (1, 8, 4)],
-    ids=["no wait", "a short wait", "a long wait", "a wait for the disk"],
-)
-def test_a_rebuild_counts_its_wait_for_a_processor_as_a_pause(machine, monkeypatch, computed_ms, blocks_read, pause_ms):
-    used = SimpleNamespace(seconds=7.0, blocks=100)
-    pacer.time.thread_time = lambda: used.seconds
-    monkeypatch.setattr(pacer, "disk_reads", lambda: used.blocks)
-    monkeypatch.setattr(pacer, "threading", SimpleNamespace(Event=lambda: SimpleNamespace(wait=machine.paused.append)))
+def test_a_read_does_not_pause_while_a_caller_waits_for_it(machine):
+    machine.pacer = pacer.ReadPacer(SimpleNamespace(wait=machine.paused.append))
     machine.ticks(10, applied=1, late_ms=8)
-    for step_s in pacer.paced([0.004, 0.004], pacer.RebuildPacer()):
-        machine.now += step_s
-        used.seconds += computed_ms / 1000
-        used.blocks += blocks_read
-    assert sum(machine.paused) == pytest.approx(2 * pause_ms / 1000)
+    callers = []
+    with pacer.awaited(lambda: bool(callers)):
+        assert machine.pause_after(0.002) == 0.002
+        callers.append("an operator")
+        assert machine.pause_after(0.002) == 0
+    assert machine.pause_after(0.002) == 0.002
 
 
 def test_a_read_shows_progress_once_it_is_long_and_until_it_hangs(machine):
