@@ -1,4 +1,4 @@
-"""Measures whether an engine is serving clients and how much it is delayed, for `common.pacer`.
+"""Measures whether an engine is serving clients and how much it is delayed, for `common.system.pacer`.
 
 The meter reads counters once per tick, so it adds no cost to writes and reads.
 """

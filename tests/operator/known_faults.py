@@ -87,8 +87,8 @@ FAULTS = (
         3,
         "backup save, backup restore-keys, kv put",
         "`restore-keys` overwrites what a client wrote while the question was open",
-        ("actions.key_changes", 'return [check, {"op": "put"', 'return [{"op": "put"'),
-        ("actions.key_changes", 'return [check, {"op": "delete"', 'return [{"op": "delete"'),
+        ("actions.keys.key_changes", 'return [check, {"op": "put"', 'return [{"op": "put"'),
+        ("actions.keys.key_changes", 'return [check, {"op": "delete"', 'return [{"op": "delete"'),
     ),
     fault(
         "empty_prefix_needs_no_name",

@@ -936,7 +936,7 @@ POINTS = (
     bug(
         "database_is_not_synced_for_a_point",
         "test tests/kv/disk/test_file_transfer.py::test_a_point_survives_a_power_failure_beside_a_view",
-        "kv.database",
+        "kv.sqlite.database",
         "            self._files.fsync(self.wal.descriptor)\n",
         "            pass\n",
         "a power failure undoes commits whose entries are purged",
@@ -944,7 +944,7 @@ POINTS = (
     bug(
         "file_is_sent_without_its_newest_commits",
         "test tests/kv/disk/test_file_transfer.py::test_a_held_file_keeps_its_state_while_the_store_goes_on",
-        "kv.database",
+        "kv.sqlite.database",
         "        return is_complete\n",
         "        return True\n",
         "beside an older view, the file lacks what is still in the write-ahead log",
@@ -952,7 +952,7 @@ POINTS = (
     bug(
         "log_is_reset_before_the_new_name_is_durable",
         "test tests/kv/disk/test_file_transfer.py::test_the_name_of_an_installed_file_is_durable_before_the_old_one_goes",
-        "kv.state_files",
+        "kv.disk.state_files",
         "            self.files.rename(path, self._path(self._number))\n            self.files.fsync_dir(self.directory)\n",
         "            self.files.rename(path, self._path(self._number))\n",
         "a power failure leaves neither database",

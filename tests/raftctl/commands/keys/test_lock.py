@@ -177,7 +177,7 @@ def test_a_renewal_leaves_a_failed_node(raftctl, cluster):
 def test_a_hanging_renewal_does_not_delay_the_work_of_a_frozen_guard(raftctl, cluster, monkeypatch):
     """raftctl's clock is far ahead, so the guard never acts. The renewal ends only after the command."""
     times = [2 * lock_guard.now() + 10_000]
-    for module in ("keys.lease", "actions.guarded_command"):
+    for module in ("keys.lease", "supervisor.guarded_command"):
         monkeypatch.setattr(f"raftctl.{module}.now", lambda: times[-1])
     ended = threading.Event()
 
