@@ -1,4 +1,8 @@
-"""The `with` blocks of the public client, which hold a lock or keep a key registered."""
+"""The `with` blocks of the public client, which hold a lock or keep a key registered.
+
+When a lock is overdue, the rest of its ttl belongs to the program, which must stop its work. So that lock's key is left to
+expire. Any other block may lie on the way of `LockLost`, even in another thread, so its release goes on in the background.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +11,17 @@ import os
 import warnings
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from types import TracebackType
 from typing import Final, Generic, TypeVar
 
+from raft_engine.common.system.forks import PerProcess
 from raft_engine.common.ttl_keys import TTL_MAX_S
 from raft_engine.errors import LockBusy, LockLost
 from raftctl.errors import CtlError, usage
+from raftctl.keys.driver import Driver, Event
 from raftctl.keys.errors import public_errors
-from raftctl.keys.lease import Lease
+from raftctl.keys.lease import Lease, now
 from raftctl.keys.locking import LOCK_TTL_MIN_S, LOST_AT, KeyLock, check_lock_key
 from raftctl.keys.registration import Registration, logger
 from raftctl.keys.store import Store
@@ -25,6 +32,8 @@ T = TypeVar("T")
 
 _holders: Final[set[tuple[Store, bytes, int, object]]] = set()
 """The client, the key, the process, and the thread or task of each lock that a block holds."""
+_locks: Final = PerProcess(set[KeyLock])
+"""The locks that blocks hold, and those that became overdue less than one ttl ago."""
 
 
 class AsyncBlock(Generic[T]):
@@ -89,7 +98,7 @@ async def registered(store: Store, key: bytes, value: bytes, ttl_s: float) -> As
             await registration.begin()
         yield
     finally:
-        await _release(registration)
+        await _release(registration, store.driver)
 
 
 @asynccontextmanager
@@ -111,6 +120,7 @@ async def locked(
         logger.warning(
             "this thread or task waits for the lock %s, which it already holds; locks are not reentrant", lock.name
         )
+    is_overdue = False
     try:
         with public_errors(is_read=True):  # the outcome is never unknown: the caller has no lock
             if not await lock.acquire(math.inf if wait_s is None else wait_s, store.timeout_s):
@@ -118,15 +128,20 @@ async def locked(
         lock.keep()
         try:
             _holders.add(holder)
+            _locks.get().add(lock)
             yield view(lock)
         finally:
             _holders.discard(holder)
-        was_held = lock.is_held or lock.is_inherited
+            is_overdue = not (lock.is_held or lock.was_broken or lock.is_inherited)
     finally:
-        await _release(lock)
+        if is_overdue:
+            lock.stop()
+        else:
+            _locks.get().discard(lock)
+            await _release(lock, store.driver)
     if lock.was_broken:
         raise LockLost(f"the lock {lock.name} was lost: its key was deleted or changed")
-    if not was_held:
+    if is_overdue:
         why = "" if lock.failure is None else f" ({lock.failure.message})"
         raise LockLost(f"the lock {lock.name} was lost: no renewal was confirmed within {LOST_AT * ttl_s:g} s{why}")
 
@@ -141,17 +156,44 @@ def _check_lock(key: bytes, ttl_s: float, wait_s: float | None) -> None:
         raise usage(f"wait_s is {wait_s:g}, but it must be at least 0, or None for no limit")
 
 
-async def _release(lease: Lease) -> None:
-    """Release a key, also after one Ctrl-C meanwhile. A failure is only logged, because the key expires anyway."""
+async def _release(lease: Lease, driver: Driver) -> None:
+    """Release a key, also after one Ctrl-C meanwhile, but wait for that only until another lock may be overdue."""
+    if lease.is_inherited:
+        return
+    lease.stop()
+    ended = driver.event()
+    finish = partial(_try_release, lease, ended)
+    if (overdue_at := _first_overdue_at(lease)) < math.inf:
+        work = finish()
+        try:
+            driver.spawn(work, f"release-{lease.name}")
+            finish = partial(_wait_for_release, driver, ended, overdue_at)
+        except RuntimeError:  # no thread can be started
+            work.close()
     try:
-        await _try_release(lease)
+        await finish()
     except (KeyboardInterrupt, SystemExit):
-        await _try_release(lease)
+        await finish()
         raise
 
 
-async def _try_release(lease: Lease) -> None:
+def _first_overdue_at(lease: Lease) -> float:
+    """Return the earliest time at which a lock is overdue. Losses from before the lease began do not count."""
+    locks = _locks.get()
+    present = now()
+    locks.difference_update([lock for lock in locks.copy() if lock.overdue_at + lock.ttl_s < present])
+    return min((lock.overdue_at for lock in locks.copy() if lock.overdue_at > lease.begun_at), default=math.inf)
+
+
+async def _wait_for_release(driver: Driver, ended: Event, until: float) -> None:
+    await driver.shielded(ended.wait(until - now()))
+
+
+async def _try_release(lease: Lease, ended: Event) -> None:
+    """A failure is only logged, because the key expires anyway."""
     try:
         await lease.release()
     except CtlError as error:
         logger.warning("the key %s was not deleted, and expires by itself: %s", lease.name, error.message)
+    finally:
+        ended.set()

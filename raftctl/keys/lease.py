@@ -57,6 +57,7 @@ class Lease:
 
     Attributes:
         name: The key, for messages.
+        begun_at: When this use began, on the clock of `now`.
         revision: The revision of the key, for as long as it may be ours.
         renewed_at: When the last confirmed renewal was sent, on the clock of `now`.
         failure: The error of the last renewal, if that has failed.
@@ -70,6 +71,7 @@ class Lease:
         self._is_exclusive = is_exclusive
         self.name = printable(as_text(key))
         self.ttl_s = ttl_s
+        self.begun_at = now()
         self.revision: int | None = None
         self.renewed_at = -math.inf
         self.failure: CtlError | None = None

@@ -217,8 +217,13 @@ class KeyLock(Lease):
         return not (self._is_overdue or self._ended.is_set())
 
     @property
+    def overdue_at(self) -> float:
+        """When the lock counts as lost unless it is renewed, on the clock of `lease.now`."""
+        return self.renewed_at + LOST_AT * self.ttl_s
+
+    @property
     def _left_s(self) -> float:
-        return self.renewed_at + LOST_AT * self.ttl_s - lease.now()
+        return self.overdue_at - lease.now()
 
     def _may_have_expired(self) -> bool:
         return lease.now() >= self.renewed_at + _MAY_EXPIRE_AT * self.ttl_s

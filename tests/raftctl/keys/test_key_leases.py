@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import math
 import os
@@ -15,7 +16,7 @@ import pytest
 
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import NoReplyError
-from raftctl.keys import AsyncKeys, ForwardToLeader, Keys, LockBusy, LockLost, Rejected, lease, locking
+from raftctl.keys import AsyncKeys, ForwardToLeader, Keys, LockBusy, LockLost, Rejected, blocks, lease, locking
 from raftctl.keys.tasks import AsyncioDriver
 from raftctl.keys.threads import ThreadDriver
 from tests.polling import wait_until
@@ -72,6 +73,9 @@ class Model:
     def endpoints_of(self, method):
         return [attempt.endpoint for attempt in self.sent if attempt.method == method]
 
+    async def answer(self, _driver, attempt):
+        return self.apply(attempt)
+
     async def hang(self, driver, _attempt):
         await driver.event().wait()
 
@@ -93,6 +97,9 @@ def model(monkeypatch):
     for driver in (ThreadDriver, AsyncioDriver):
         monkeypatch.setattr(driver, "send", send)
     monkeypatch.setattr(lease, "now", lambda: now() + model.ahead_s)
+    for module in ("blocks", "awaited_blocks"):
+        monkeypatch.setattr(f"raftctl.keys.{module}.now", lease.now)
+    blocks._locks.get().clear()
     for module in (lease, locking):
         monkeypatch.setattr(module, "LOOK_EVERY_S", 0.002)
         monkeypatch.setattr(module, "RETRY_AFTER_S", 0.002)
@@ -275,6 +282,100 @@ async def test_a_task_is_interrupted_while_all_requests_hang(model):
             asyncio.get_running_loop().call_later(0.01, setattr, model, "ahead_s", 0.7 * HOUR)
             await asyncio.Event().wait()
     assert asyncio.current_task().cancelling() == 0
+
+
+async def swallow_cancellations(count=3):
+    for _ in range(count):
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+    await asyncio.Event().wait()
+
+
+async def swallow_in_groups(depth=2):
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(swallow_in_groups(depth - 1) if depth > 1 else swallow_cancellations())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("work", [swallow_cancellations, swallow_in_groups])
+async def test_a_block_that_swallows_a_cancellation_is_cancelled_again(model, caplog, work):
+    with pytest.raises(LockLost, match="no renewal"):
+        async with AsyncKeys(URLS).lock("k", ttl_s=5):
+            model.ahead_s = 4.5
+            await work()
+    assert asyncio.current_task().cancelling() == 0
+    assert "still running" in caplog.text
+
+
+@pytest.mark.parametrize("share", [0.7, 2], ids=["in time", "after a pause"])
+async def test_a_finally_clause_gets_time(model, share):
+    with pytest.raises(LockLost):
+        async with AsyncKeys(URLS).lock("k", ttl_s=HOUR):
+            try:
+                model.ahead_s = share * HOUR
+                await asyncio.Event().wait()
+            finally:
+                cleaned = await asyncio.sleep(0.05, "up")
+    assert cleaned == "up"
+
+
+async def test_a_loss_leaves_another_cancellation_intact(model):
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(None) as limit, AsyncKeys(URLS).lock("k", ttl_s=HOUR):
+            model.write(None)
+            try:
+                await asyncio.Event().wait()
+            finally:
+                limit.reschedule(0)
+                await asyncio.Event().wait()
+
+
+def test_an_overdue_lock_is_not_passed_on_before_the_program_knows(model):
+    with pytest.raises(LockLost), lock():
+        model.ahead_s = 0.7 * HOUR
+    assert model.endpoints_of("DELETE") == []
+
+
+@pytest.mark.parametrize("is_inner", [True, False], ids=["inner", "outer"])
+@pytest.mark.parametrize("client", [Keys, AsyncKeys])
+async def test_the_release_of_another_block_does_not_delay_a_loss(model, client, is_inner):
+    """The model has one key, so the other block's key is only pretended. Its deletion ends after the loss is known."""
+    is_known = threading.Event()
+    deleted = []
+
+    async def pretend(_driver, _attempt):
+        return model.reply(200, log_id=log_id(5), revision=5)
+
+    async def delete_late(driver, attempt):
+        while not is_known.is_set():
+            await driver.sleep(0.002)
+        deleted.append(attempt.path)
+        return await pretend(driver, attempt)
+
+    nested = [client(URLS).lock("k", ttl_s=HOUR), client(URLS).register("other-k", "v", ttl_s=24 * HOUR)]
+    model.faults = {"PUT": [model.answer, pretend], "DELETE": [delete_late]}
+    if not is_inner:
+        nested.reverse()
+        model.faults["PUT"].reverse()
+    with pytest.raises(LockLost):
+        async with contextlib.AsyncExitStack() as stack:
+            for block in nested:
+                stack.enter_context(block) if client is Keys else await stack.enter_async_context(block)
+            model.ahead_s = 0.7 * HOUR
+    is_known.set()
+    await asyncio.to_thread(wait_until, lambda: deleted, "the deletion")
+
+
+def test_a_release_is_awaited_while_the_other_locks_are_held(model):
+    async def slowly(driver, attempt):
+        await driver.sleep(0.02)
+        return model.apply(attempt)
+
+    model.faults = {"GET": [model.hang], "DELETE": [slowly]}
+    with pytest.raises(LockLost), lock():
+        with Keys(URLS).register("k", "v"):
+            pass
+        assert model.value is None
 
 
 async def test_a_timeout_inside_the_block_is_no_loss():
