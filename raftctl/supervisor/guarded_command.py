@@ -13,7 +13,6 @@ from collections.abc import Mapping, Sequence
 
 from raftctl.errors import CtlError
 from raftctl.supervisor import lock_guard
-from raftctl.supervisor.job_control import is_input_of_another_job
 from raftctl.supervisor.lock_guard import now
 from raftctl.supervisor.process_tree import ProcessTree
 from raftctl.text import listed, printable
@@ -60,14 +59,15 @@ def _describe_leftovers(number: int, count: int, processes: Sequence[str]) -> st
 class GuardedCommand:
     """A command that runs under a guard. After `close`, none of its processes is running.
 
-    Orders may be given before `start`. They wait in the pipe.
+    Orders may be given before `start`. They wait in the pipe. Without `inherits_input`, the command reads /dev/null.
 
     Attributes:
         leftovers: Sentences that name the processes which the guard had to end after the command's first process.
     """
 
-    def __init__(self, command: Sequence[str], ttl_s: float) -> None:
+    def __init__(self, command: Sequence[str], ttl_s: float, *, inherits_input: bool = True) -> None:
         self._command = command
+        self._inherits_input = inherits_input
         self._ttl_s = ttl_s
         orders_for_guard, self._orders = os.pipe()
         self._reports, reports_of_guard = os.pipe()
@@ -94,7 +94,7 @@ class GuardedCommand:
         try:
             self._guard = subprocess.Popen(  # noqa: S603 (our own script)
                 [sys.executable, "-P", "-S", lock_guard.__file__, *arguments, *self._command],
-                stdin=subprocess.DEVNULL if is_input_of_another_job() else None,
+                stdin=None if self._inherits_input else subprocess.DEVNULL,
                 env=lock_guard.original_environment() | dict(variables),
                 close_fds=False,
                 start_new_session=True,

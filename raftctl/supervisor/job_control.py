@@ -12,18 +12,50 @@ import contextlib
 import os
 import signal
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from raftctl import signals
 from raftctl.output.render import Output
 from raftctl.supervisor.lock_guard import PASSED_ON
+from raftctl.supervisor.process_tree import Process, read_process
+
+_IGNORED_BY_SHELL: Final = 1 << (signal.SIGTSTP - 1) | 1 << (signal.SIGTTOU - 1)
 
 
-def is_input_of_another_job() -> bool:
-    """Return whether standard input is a terminal on which raftctl runs in the background."""
+def is_input_of_another_job(output: Output) -> bool:
+    """Return whether standard input is a terminal on which raftctl runs in the background. Warn if that is unknown.
+
+    Both a shell's `&` and `timeout` take raftctl out of the terminal's foreground group. Its ancestors show which it was.
+    """
     try:
-        return os.tcgetpgrp(0) != os.getpgrp()
+        foreground = os.tcgetpgrp(0)
     except OSError:  # it is not the controlling terminal
         return False
+    if foreground == os.getpgrp():
+        return False
+    process = read_process(os.getpid())
+    while process is not None and (parent := read_process(process.parent)) is not None:
+        if _is_job_of_shell(process, parent) or process.session != parent.session:
+            return True
+        if parent.group == foreground:
+            break
+        process = parent
+    if process is None or process.name != b"timeout":
+        output.warn(
+            "raftctl cannot tell whether it runs in the background, so the command may read what you type",
+            "to prevent that, add </dev/null",
+            always=output.stderr_takes_text,
+        )
+    return False
+
+
+def _is_job_of_shell(process: Process, parent: Process) -> bool:
+    """An interactive shell ignores the signals that would suspend it. It restores them for a job, but not for `$(…)`."""
+    return (
+        parent.name != b"timeout"  # it does the same with SIGTTOU
+        and parent.ignored_signals & _IGNORED_BY_SHELL == _IGNORED_BY_SHELL
+        and process.ignored_signals & _IGNORED_BY_SHELL != _IGNORED_BY_SHELL
+    )
 
 
 @contextlib.contextmanager

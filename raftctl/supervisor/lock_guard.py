@@ -8,7 +8,7 @@ prints nothing, and imports only the standard library and `process_tree.py`. raf
 A key never expires sooner than its ttl after a confirmed renewal was *sent*, so all times count from that moment. The
 command runs in a new session, whose id is the command's process id. The guard adopts orphans, so every process of
 the command stays its descendant. The *leftovers* are the processes that outlive the first one: after a normal end those in
-the session, and after a stop or a lost lock all of them. Each message is one line in a pipe:
+the session, and after a stop, a fatal signal or a lost lock all of them. Each message is one line in a pipe:
 
     order    renewed TIME    a renewal that was sent at this time has been confirmed
              signal NUMBER   pass a signal on to the command
@@ -117,6 +117,7 @@ class _Guard:
         self._zombies: set[int] = set()
         """The adopted processes that had ended at the last listing."""
         self._has_first_ended = False
+        self._was_first_killed = False
         self._is_lost = False
         """Whether the lock counts as lost. That is final, even if a renewal is confirmed afterwards."""
         self._is_stopping = False
@@ -174,8 +175,9 @@ class _Guard:
                 signal_group(first, signal.SIGKILL)  # at once, because listing the processes takes time
             if looked_at >= self._of_lock.terminate_at and not self._is_lost:
                 self._lose_lock(first)
-            if not self._has_first_ended and _reap_until(first):
+            if not self._has_first_ended and (end := _reap_until(first)) is not None:
                 self._has_first_ended = True
+                self._was_first_killed = end.si_code != os.CLD_EXITED
                 self._begin_grace()
             if not self._has_first_ended and not is_time_up:
                 continue
@@ -267,7 +269,7 @@ class _Guard:
         members = self._tree.members()
         self._zombies = {one.pid for one in members if one.parent == os.getpid() and not one.is_running} - {first}
         remaining = [one for one in members if one.is_running or one.pid in self._zombies]
-        return [one for one in remaining if self._is_stopping or one.session == first]
+        return [one for one in remaining if self._is_stopping or self._was_first_killed or one.session == first]
 
     def _terminate(self, processes: Sequence[Process]) -> None:
         signal_groups([one for one in processes if one.group not in self._terminated], signal.SIGTERM)
@@ -306,13 +308,13 @@ def _kill_own_group_when_closed(pipe: tuple[int, int]) -> None:
         fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
 
 
-def _reap_until(first: int) -> bool:
-    """Reap the orphans that have ended, and return whether the first process has ended. That one is not reaped."""
+def _reap_until(first: int) -> os.waitid_result | None:
+    """Reap the orphans that have ended, and return how the first process has ended, if it has. That one is not reaped."""
     while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
         if ended.si_pid == first:
-            return True
+            return ended
         os.waitpid(ended.si_pid, 0)
-    return False
+    return None
 
 
 def _main(orders: str, reports: str, ttl_s: str, renewed_at: str, *command: str) -> None:

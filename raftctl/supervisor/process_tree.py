@@ -28,6 +28,7 @@ class Process(NamedTuple):
         name: The first 15 bytes of the program's name. The arguments are not read, because they may be secret.
         started_at: The clock ticks from the boot to the start of the process.
         is_running: Whether it can still act. A zombie cannot, and in a container it may never be reaped.
+        ignored_signals: Has the bit `1 << (number - 1)` for each signal that it ignores.
     """
 
     pid: int
@@ -37,6 +38,7 @@ class Process(NamedTuple):
     session: int
     started_at: int
     is_running: bool
+    ignored_signals: int = 0
 
     def is_same(self, other: Process | None) -> bool:
         return other is not None and (self.pid, self.started_at) == (other.pid, other.started_at)
@@ -67,6 +69,7 @@ def read_process(pid: int) -> Process | None:
         session=int(fields[3]),
         started_at=int(fields[19]),
         is_running=fields[0] not in {b"Z", b"X"} or threads > 1,  # the state is that of the first thread
+        ignored_signals=int(fields[30]),
     )
 
 

@@ -55,6 +55,16 @@ DIFFERENT = {
         "terminated 0",
     ),
     "The command starts a daemon": ("locked setsid -f stay; await-start; if-free true; echo $?", "1 finished", "0 finished"),
+    "The command is `setsid JOB`": (
+        "locked setsid sh -c 'exit 3'; echo $?; locked setsid -w sh -c 'exit 3'; echo $?",
+        "3 3",
+        "0 3",
+    ),
+    "The first process calls `setsid()` or `setpgrp()`": (
+        f"locked {shlex.quote(sys.executable)} -c 'import os; os.setpgrp()'; echo $?",
+        "0",
+        "1",
+    ),
 }
 """For a row of the guide: a line of bash, its output with flock, and its output with raftctl."""
 DIFFERENT_ON_TERMINAL = {
@@ -132,6 +142,25 @@ def test_the_guide_lists_these_differences():
 def test_a_job_gets_its_input(shell, typed):
     shell.type(typed)
     assert shell.expect("got word|no input") == "got word"
+
+
+@pytest.mark.parametrize("tool", ["raftctl"])
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("sh -c 'timeout 600 locked ask; true'", "got word"),
+        ("""sh -c 'trap "" TSTP; timeout 600 timeout 600 locked ask; true'""", "got word"),
+        ("echo $(timeout 600 locked ask >&2)", "got word"),
+        ("timeout 600 locked ask & wait", "no input"),
+        ("sh -c 'timeout 600 locked ask; true' & wait", "no input"),
+        ("""sh -c 'trap "" TSTP; locked ask; true' & sleep 600""", "no input"),
+        ("bash -c 'set -m; locked ask & wait'", "cannot tell"),
+    ],
+)
+@pytest.mark.sampled(3)
+def test_timeout_is_told_from_the_background(shell, line, expected):
+    shell.type(f"{line}\nword\n")
+    assert shell.expect("got word|no input|cannot tell") == expected
 
 
 def test_ctrl_c_ends_the_job_and_its_loop(shell):

@@ -23,7 +23,7 @@ from raftctl.keys.locking import LOCK_TTL_MIN_S, KeyLock, check_lock_key
 from raftctl.keys.threads import run
 from raftctl.session import Session
 from raftctl.supervisor.guarded_command import GuardedCommand, Stopped, check_can_start
-from raftctl.supervisor.job_control import signals_of_holder
+from raftctl.supervisor.job_control import is_input_of_another_job, signals_of_holder
 from raftctl.supervisor.lock_guard import TERMINATE_AT
 from raftctl.text import printable, typed_bytes
 
@@ -123,7 +123,7 @@ def _release(session: Session, key_lock: KeyLock, key: str) -> None:
 def _run_and_release(session: Session, key_lock: KeyLock, key: str, command: Sequence[str], ttl_s: float) -> None:
     """Run the command, and release the lock once none of its processes is left."""
     variables = {"RAFTCTL_LOCK_KEY": key, "RAFTCTL_LOCK_REVISION": str(key_lock.token)}
-    guarded = GuardedCommand(command, ttl_s)
+    guarded = GuardedCommand(command, ttl_s, inherits_input=not is_input_of_another_job(session.output))
     with signals_of_holder(guarded.pass_on, session.output):
         with closing(guarded):
             outcome = or_error(_run, key_lock, guarded, key, variables)

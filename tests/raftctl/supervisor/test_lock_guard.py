@@ -151,9 +151,10 @@ def test_leftovers_that_fork_and_end_are_not_missed(start):
 
 
 @pytest.mark.full
-def test_a_leftover_that_stays_is_terminated_and_killed_and_named(start):
-    guarded = start(f"timeout 1000 ./worker secret & {UNTIL_STARTED}; exit 3")
-    assert outcome_of(guarded) == 3
+@pytest.mark.parametrize(("wrapper", "end", "code"), [("timeout 1000", "exit 3", 3), ("setsid", "kill -HUP $$", 129)])
+def test_a_leftover_that_stays_is_terminated_and_killed_and_named(start, wrapper, end, code):
+    guarded = start(f"{wrapper} ./worker secret & {UNTIL_STARTED}; {end}")
+    assert outcome_of(guarded) == code
     pid = pid_in(Path("pid"))
     assert has_ended(pid)
     assert Path("term").exists()
@@ -164,8 +165,8 @@ def test_a_leftover_that_stays_is_terminated_and_killed_and_named(start):
 
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2])
-def test_a_daemon_is_spared_unless_the_command_was_stopped(start, number):
-    guarded = start(WRAPPED["daemon"])
+def test_a_daemon_is_spared_if_the_command_exits_without_a_stop(start, number):
+    guarded = start(f"trap 'exit {128 + number}' {number}; setsid -f ./worker; while :; do sleep 0.02; done")
     pid_in(Path("pid"))
     guarded.pass_on(number)
     assert outcome_of(guarded) == 128 + number
@@ -173,6 +174,13 @@ def test_a_daemon_is_spared_unless_the_command_was_stopped(start, number):
     Path("worker").unlink()
     wait_until(Path("clean").exists)
     assert not Path("term").exists()
+
+
+@pytest.mark.parametrize("name", ["HUP", "KILL"])
+def test_another_session_keeps_the_lock_if_a_signal_kills_the_command(start, name):
+    guarded = start(f"setsid -f ./worker; {UNTIL_STARTED}; kill -{name} $$")
+    await_end_of_first()
+    assert finish_worker(guarded) == 128 + signal.Signals[f"SIG{name}"]
 
 
 @pytest.mark.parametrize("wrapper", WRAPPED)
