@@ -17,16 +17,18 @@ from raftctl.actions import requests
 from raftctl.actions.action import Action, same_members_as, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.advice import HOST, Advice, Command, Hint, see
+from raftctl.checks.etcd.hashes import agreeing
 from raftctl.checks.findings import Finding, enforce, finding, unknown, warning
 from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
 from raftctl.checks.limits import tolerates
-from raftctl.checks.member_rules import config_settled, voters_up_without
+from raftctl.checks.member_rules import config_settled, has_intact_data, intact_copy, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.space_rules import space_for_fewer_voters
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.links import with_links_for_handover
 from raftctl.client.progress import await_last_entry
-from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
+from raftctl.cluster.majority import majority
+from raftctl.cluster.models import ActionReply, Address, DigestReply, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.quorum import Count, count
 from raftctl.cluster.states import Flow, Role
@@ -203,7 +205,9 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
 def demote(session: Session, observed: Observation, node: int) -> Action:
     """Turn a voter into a learner: it still receives all data, but no longer votes."""
     _require_leader_and_members(session, observed, [node])
-    return _change_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], Role.LEARNER)
+    voters = observed.membership.voters
+    rules = intact_copy(observed, [node]) if node in voters else []
+    return _change_voters(session, observed, [node], {*voters} - {node}, rules, Role.LEARNER)
 
 
 def remove(session: Session, observed: Observation, node: int, *later: int) -> Action:
@@ -223,12 +227,34 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
         what=f"remove {node_list(sorted(nodes))} from cluster {observed.cluster}",
         requested=requests.RemoveMember(node),
         voters=voters,
+        rules=_rules_of_removal(session, observed, nodes),
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node not in after.membership.members,
         done=f"node {node} is no longer a member",
         further_steps=[*_handover_steps(observed, nodes[-1]), *afterwards],
     )
     return replace(action, details={"members": sorted(nodes), "voters": sorted(voters)}) if later else action
+
+
+def _rules_of_removal(session: Session, observed: Observation, nodes: Sequence[int]) -> list[Finding]:
+    """Return the rule `intact-copy`, unless all the nodes are learners that have no intact data to offer."""
+    voters = observed.membership.voters
+    leaving_voters = [node for node in nodes if node in voters]
+    if not leaving_voters and not any(has_intact_data(observed, node) for node in nodes):
+        return []
+    # The hashes can count against all remaining members of etcd only if a majority leaves.
+    if observed.is_etcd and majority(len(voters)) <= len(leaving_voters) < len(voters):
+        return intact_copy(observed, nodes, _differing_members(session, observed))
+    return intact_copy(observed, nodes)
+
+
+def _differing_members(session: Session, observed: Observation) -> list[int]:
+    """Return the voters of etcd whose hash differs from the hash of a majority, if there is such a hash."""
+    running = [node for node in observed.membership.voters if observed.runs(node)]
+    replies = session.client.digests(running, None, wait_s=session.deadline.server_wait_s(TIMEOUT_S))
+    hashes = {node: reply.digest for node, reply in replies.items() if isinstance(reply, DigestReply)}
+    confirmed = agreeing(observed, hashes)
+    return [node for node in hashes if node not in confirmed] if confirmed else []
 
 
 def _after_removal(session: Session, observed: Observation, nodes: Sequence[int]) -> list[str]:

@@ -55,6 +55,14 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
     return min(voters, key=order)
 
 
+def source_for(observed: Observation, target: int) -> NodeStatus | None:
+    """Return the node that will send its data to `target`: the leader, or its successor if the target itself leads."""
+    heirs = observed.up_without(target)
+    if observed.leads(target) and heirs:
+        return observed.status(best_successor(observed, heirs))
+    return observed.leader
+
+
 def why_unfit_to_lead(observed: Observation, node: int) -> str:
     """Return a sentence that says why a voter might lead badly, or "" if it is fit."""
     status = observed.status(node)

@@ -14,6 +14,7 @@ from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.texts.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, finding, held_lock
+from raftctl.checks.leader_fitness import source_for
 from raftctl.checks.limits import CONTACT_MS_MIN
 from raftctl.checks.recovery_advice import (
     IF_LOST,
@@ -200,29 +201,71 @@ def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
     return observed.is_new_incarnation(status) or (is_fenced and lacks_acknowledged_entries(observed, status))
 
 
+def intact_copy(observed: Observation, leaving: Collection[int], differing: Collection[int] = ()) -> list[Finding]:
+    """Refuse to wipe or remove the nodes in `leaving` if damage has left no other voter with intact data.
+
+    Every command that gives up a copy of the data checks this rule. It cannot be overridden.
+
+    Args:
+        differing: The members of etcd whose hash differs from that of a majority. No alarm of etcd proves damage.
+    """
+    staying = [node for node in observed.membership.voters if node not in leaving]
+    reporting_damage = [status.node_id for status in observed.statuses if status.is_damaged]
+    damaged = [node for node in staying if node in differing or node in reporting_damage]
+    intact = [node for node in (*staying, *leaving) if node not in differing and has_intact_data(observed, node)]
+    if not damaged or any(node in staying for node in intact):
+        return []
+    absent = [node for node in staying if node not in damaged]
+    measured = f"{node_list(damaged, 'has', 'have')} no intact data"
+    if absent:
+        measured += f", and {node_list(absent, 'is', 'are')} not up"
+    hint = _to_rebuild_from(observed, intact[0], damaged) if intact else _for_no_intact_copy(observed)
+    return [finding("intact-copy", False, measured, "a voter with intact data remains", hint=hint)]
+
+
+def has_intact_data(observed: Observation, node: int) -> bool:
+    """Return whether a node runs with the data of the cluster, and knows of no damage."""
+    status = observed.status(node)
+    if status is None or not observed.runs(node) or status.applied is None:
+        return False
+    has_lost_entries = status.recovering is not None or observed.absence(node) is Absence.FENCED
+    return not status.is_damaged and not has_lost_entries
+
+
+def _to_rebuild_from(observed: Observation, intact: int, damaged: Collection[int]) -> Advice:
+    promotion = Command("member promote", intact) if intact in observed.membership.learners else ""
+    leader_first = sorted(damaged, key=lambda node: not observed.leads(node))  # its rebuild makes the intact node lead
+    rebuilds = [Command("rejoin-node", node) for node in leader_first]
+    return Advice(f"keep node {intact}, and first rebuild {node_list(damaged)} from it", promotion, *rebuilds)
+
+
+def _for_no_intact_copy(observed: Observation) -> Advice:
+    all_damaged = 'do not wipe any node, and follow "Every copy is damaged" (docs/disaster.md#every-copy-is-damaged)'
+    down = [node for node in observed.down if node in observed.membership.voters]
+    if not down:
+        return Advice(all_damaged)
+    return Advice(f"start {node_list(down)}, which may have intact data", f"otherwise, {all_damaged}")
+
+
 def snapshot_or_log(observed: Observation, target: int) -> Finding:
-    """Check that the leader's data is intact and complete, so that the target can be rebuilt from it."""
-    leader = observed.leader
+    """Check that the data of the source is intact and complete, so that the target can be rebuilt from it."""
+    source = source_for(observed, target)
     required = "a leader with all data"
-    if leader is None:
+    if source is None:
         return finding("snapshot-or-log", False, "no node leads", required)
-    others = [observed.status(node) for node in other_voters(observed, target)]
-    has_intact_voter = any(status is not None and not status.is_damaged for status in others)
-    if leader.is_damaged and others and not has_intact_voter:
-        hint = Advice("do not wipe any node, because each may have data that the others lack; see", Command("doctor"))
-        return finding("snapshot-or-log", False, "no other voter that answers has intact data", required, hint=hint)
-    if leader.is_damaged and leader.node_id != target:  # the target's own data is replaced anyway
-        measured = f"node {leader.node_id} is the leader, and its data is {leader.data_fault}"
-        hint = Advice("let another node lead", Command("trigger transfer-leader"))
+    if source.is_damaged and source.node_id != target:  # other rules refuse a target without a successor
+        measured = f"node {source.node_id} would send the data, and its data is {source.data_fault}"
+        intact = [node for node in observed.up_without(target) if has_intact_data(observed, node)]
+        hint = Advice("let another node lead", Command("trigger transfer-leader")) if intact else ""
         return finding("snapshot-or-log", False, measured, required, hint=hint)
-    return _has_no_gap(leader)
+    return _has_no_gap(source)
 
 
-def _has_no_gap(leader: NodeStatus) -> Finding:
-    """Check that the leader's snapshot covers every entry that its log has purged."""
-    purged = index_of(leader.purged)
-    snapshot_end = index_of(leader.snapshot)
-    log_end = index_of(leader.last_log)
+def _has_no_gap(source: NodeStatus) -> Finding:
+    """Check that the source's snapshot covers every entry that its log has purged."""
+    purged = index_of(source.purged)
+    snapshot_end = index_of(source.snapshot)
+    log_end = index_of(source.last_log)
     log = f"log from {purged + 1} to {log_end}" if log_end > purged else f"no log after {log_end}"
     measured = f"snapshot up to {snapshot_end}, {log}" if snapshot_end else f"no snapshot, {log}"
     holds = purged == 0 or snapshot_end >= purged

@@ -17,6 +17,7 @@ from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import (
     config_settled,
+    intact_copy,
     no_lock,
     no_other_recovering,
     one_leader,
@@ -67,6 +68,7 @@ def rejoin_rules(
         others_healthy(observed, target),
         no_other_recovering(observed, target),
         _holders_without_target(observed, target),
+        *intact_copy(observed, [target]),
         snapshot_or_log(observed, target),
         enough_space(observed, target, discards=discards),
         no_lock(observed, target, lock_holder),
@@ -186,8 +188,12 @@ def _to_get_holders(observed: Observation, target: int) -> Advice:
 
 
 def wipe_rules(observed: Observation, target: int) -> list[Finding]:
-    """Return the rules for wiping a stopped node: enough other voters must have their data."""
-    return [_holders_without_target(observed, target), no_other_recovering(observed, target)]
+    """Return the rules for wiping a stopped node, or deleting its old data: enough other voters must have their data."""
+    return [
+        _holders_without_target(observed, target),
+        no_other_recovering(observed, target),
+        *intact_copy(observed, [target]),
+    ]
 
 
 def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -> Finding:
@@ -272,6 +278,7 @@ def blank_rules(
         others_healthy(observed, target),
         no_other_recovering(observed, target, may_be_blank=True),
         quorum_without_target(observed, target),
+        *intact_copy(observed, [target]),
         snapshot_or_log(observed, target),
         _SPACE_LATER if is_yet_to_start else enough_space(observed, target, discards=discards),
         no_lock(observed, target, lock_holder, retires=retires),

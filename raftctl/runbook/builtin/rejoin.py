@@ -39,7 +39,7 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
 from raftctl.checks.limits import tolerates
-from raftctl.checks.member_rules import tolerance_left
+from raftctl.checks.member_rules import intact_copy, tolerance_left
 from raftctl.checks.rejoin_rules import comparable, quorum_stays, rejoin_rules, wipe_rules
 from raftctl.cluster.models import BarrierReply, LogId, NodeStatus, RetiredList, index_of
 from raftctl.cluster.observation import Observation
@@ -329,6 +329,7 @@ class Rejoin(Rebuild):
         driver = self.params.driver
         state = self.state
         discards = self.params.discards
+        rules_to_discard = self._rules_to_discard if discards else None
         transfer = Step(
             name="transfer",
             title=f"Transfer leadership from node {node} to another voter",
@@ -376,13 +377,14 @@ class Rejoin(Rebuild):
                 name="start",
                 title=f"Start node {node}",
                 driver=driver,
+                rules=rules_to_discard,
                 do=self._start,
                 verify=self._check_started,
                 undo=self._undo_start,
                 undo_rules=self._rules_to_undo,
                 why_gone=self._why_gone,
             ),
-            Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
+            Step(name="catch-up", title=f"Wait until node {node} has caught up", rules=rules_to_discard, do=self._catch_up),
             *self._last_steps(),
         ]
 
@@ -420,6 +422,11 @@ class Rejoin(Rebuild):
         if observed.runs(node):  # the node was started again, so the step has to stop it first
             return self._rules_to_stop(run, observed)
         return wipe_rules(observed, node)
+
+    def _rules_to_discard(self, _run: Run, observed: Observation) -> list[Finding]:
+        """Return the rules for deleting the old data. Once that has begun, only damage is a reason not to finish the run."""
+        node = self._target
+        return intact_copy(observed, [node]) if self.state.discarded else wipe_rules(observed, node)
 
     def _is_wiped(self, run: Run, status: NodeStatus | None) -> bool:
         """Return whether the node shows this run's wipe: it recovers up to the barrier, or runs with new retired data."""

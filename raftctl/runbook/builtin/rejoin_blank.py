@@ -26,7 +26,7 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.limits import tolerates
-from raftctl.checks.member_rules import tolerance_left
+from raftctl.checks.member_rules import intact_copy, quorum_without_target, tolerance_left
 from raftctl.checks.recovery_advice import has_lost_vote, must_retire
 from raftctl.checks.rejoin_rules import blank_rules, comparable, quorum_stays
 from raftctl.cluster.models import index_of
@@ -177,6 +177,7 @@ class RejoinBlank(Rebuild):
             Step(
                 name="allow",
                 title=f"Allow the leader to admit node {node}",
+                rules=self._rules_to_discard if self.params.discards else None,
                 do=self._allow,
                 undo=partial(disarm, target=node),
             ),
@@ -222,6 +223,9 @@ class RejoinBlank(Rebuild):
             # The older copy may come from a node that was recovering, which `no-lock` would mistake for another run.
             return [one for one in findings if one.rule != "no-lock"]
         return findings
+
+    def _rules_to_discard(self, _run: Run, observed: Observation) -> list[Finding]:
+        return [quorum_without_target(observed, self._target), *intact_copy(observed, [self._target])]
 
     def _retire(self, run: Run) -> str:
         node = self._target
@@ -271,7 +275,8 @@ class RejoinBlank(Rebuild):
                 return f"the leader has already admitted node {self._target}"
             self._check_source(run)
             self._check_incarnation(status_if_answering(run.client, self._target))
-            if self.params.discards and run.client.status(self._target).can_discard:
+            if self.params.discards and "allow" not in run.progress.done and run.client.status(self._target).can_discard:
+                run.guard()  # the comparison may have found damage
                 discard_retired(run, self._target)
             leader = leader_without(observed, self._target)
             grant_permission_through(run, leader, self._target)

@@ -21,6 +21,7 @@ from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     config_settled,
+    intact_copy,
     no_lock,
     no_other_recovering,
     one_leader,
@@ -145,6 +146,7 @@ class ReplaceNode(Runbook):
             others_healthy(observed, old),
             no_other_recovering(observed, old),
             quorum_without_target(observed, old),
+            *intact_copy(observed, [old]),
             no_lock(observed, old, lock_holder),
         ]
 
@@ -209,7 +211,9 @@ class ReplaceNode(Runbook):
         old = self.params.old
         new = self.params.new
         voters = observed.membership.voters
-        return [] if new in voters else [voters_have_quorum(observed, {*voters, new} - {old})]
+        if new in voters:
+            return []
+        return [voters_have_quorum(observed, {*voters, new} - {old}), *intact_copy(observed, [old])]
 
     def _replace(self, run: Run) -> str:
         old = self.params.old

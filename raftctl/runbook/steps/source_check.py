@@ -150,7 +150,9 @@ def _compare(run: Run, target: int, copy: EarlyCopy | None, *, may_be_quick: boo
     observed = run.client.observe(full_timeout_for=ALL_NODES)
     up = [node for node in observed.membership.voters if observed.is_up(node)]
     intact = [node for node in up if (status := observed.status(node)) is not None and not status.is_damaged]
-    if len(intact) < 2 or not observed.quorum.reached:
+    # A leader without a witness still reads its data, so that damage is found before another copy is given up.
+    has_data_to_read = len(intact) >= 2 or observed.leader_id in intact
+    if not has_data_to_read or not observed.quorum.reached:
         return Agreement(_no_witness(), [])
     source = leader_of(observed).node_id
     witnesses = sorted({*intact} - {source})

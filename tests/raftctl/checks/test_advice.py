@@ -133,5 +133,5 @@ def test_no_node_is_wiped_and_leadership_stays_if_all_are_damaged(cluster, raftc
     for node, status in cluster.nodes.items():
         status["alarms"] = [{"code": "state_damaged", "detail": "a row is altered", "hint": "", "node": node}]
     refused = raftctl(f"rejoin-node {target} {SURE} --override others-healthy -o json", code=5)
-    assert (refused.error["rule_ids"], "not wipe" in refused.out + refused.err) == (["snapshot-or-log"], True)
+    assert (refused.error["rule_ids"], "not wipe" in refused.out + refused.err) == (["intact-copy", "snapshot-or-log"], True)
     assert cluster.mutations == []

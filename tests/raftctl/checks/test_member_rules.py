@@ -10,6 +10,7 @@ from raftctl.checks.findings import LockHolder
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.member_rules import (
     config_settled,
+    intact_copy,
     no_lock,
     no_other_recovering,
     one_leader,
@@ -214,15 +215,42 @@ def test_the_snapshot_and_the_log_of_the_leader_must_leave_no_gap(snapshot, purg
     {
         "no leader": (poll(leader=None), "fail", []),
         "the leader is damaged": (poll(own={1: DAMAGED}), "fail", ["trigger transfer-leader"]),
-        "only the target is intact": (poll(own={1: DAMAGED, 2: DAMAGED}), "fail", ["doctor"]),
-        "the intact voter is silent": (poll(own={1: DAMAGED}, silent=[2]), "fail", ["doctor"]),
+        "only the target is intact": (poll(own={1: DAMAGED, 2: DAMAGED}), "fail", []),
+        "the intact voter is silent": (poll(own={1: DAMAGED}, silent=[2]), "fail", []),
         "the damaged leader is the target": (poll(leader=3, own={3: DAMAGED}), "ok", []),
-        "the intact leader is the target": (poll(leader=3, own={1: DAMAGED, 2: DAMAGED}), "ok", []),
+        "every successor is damaged": (poll(leader=3, own={1: DAMAGED, 2: DAMAGED}), "fail", []),
+        "one successor is intact": (poll(leader=3, own={1: DAMAGED}), "ok", []),
+        "the successor has a gap": (poll(leader=3, own={1: {"snapshot": None, "purged": log_id(1)}}), "fail", []),
     },
 )
 def test_the_data_must_come_from_an_intact_leader(observed, verdict, advised):
     found = snapshot_or_log(observed, 3)
     assert (found.verdict, commands(found)) == (verdict, advised)
+
+
+@cases(
+    "observed, leaving, advised",
+    {
+        "the intact leader": (poll(leader=3, own={1: DAMAGED, 2: DAMAGED}), [3], ["rejoin-node 1", "rejoin-node 2"]),
+        "an intact follower": (poll(leader=2, own={1: DAMAGED, 2: DAMAGED}), [3], ["rejoin-node 2", "rejoin-node 1"]),
+        "both intact voters": (poll(own={2: DAMAGED}), [1, 3], ["rejoin-node 2"]),
+        "an intact learner": (poll(1, learners=1, own={1: DAMAGED}), [2], ["member promote 2", "rejoin-node 1"]),
+        "the other voter is silent": (poll(own={1: DAMAGED}, silent=[2]), [3], ["rejoin-node 1"]),
+        "the other voter is recovering": (poll(own={1: DAMAGED, 2: RECOVERING}), [3], ["rejoin-node 1"]),
+        "the other voter is blank": (poll(own={1: DAMAGED, 2: BLANK}), [3], ["rejoin-node 1"]),
+        "a damaged node": (poll(own=dict.fromkeys((1, 2, 3), DAMAGED)), [3], []),
+        "a silent node": (poll(own={1: DAMAGED, 2: DAMAGED}, silent=[3]), [3], []),
+    },
+)
+def test_no_copy_is_given_up_without_another_intact_voter(observed, leaving, advised):
+    (found,) = intact_copy(observed, leaving)
+    assert (found.verdict, found.overridable, commands(found)) == ("fail", False, advised)
+    assert ("Every copy is damaged" in found.hint) == (not advised)
+
+
+@pytest.mark.parametrize("damaged", [(), (1,), (1, 3)])
+def test_one_intact_voter_is_enough(damaged):
+    assert intact_copy(poll(own=dict.fromkeys(damaged, DAMAGED)), [3]) == []
 
 
 FILE = 900 * MIB

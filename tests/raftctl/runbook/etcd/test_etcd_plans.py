@@ -156,6 +156,24 @@ def test_a_replaced_member_with_an_alarm_is_removed_first(etcd, alarm, first):
     assert runbook.steps()[0].name == first
 
 
+@pytest.mark.parametrize(("differing", "blamed", "code"), [(3, 1, 5), (1, 3, 0), (None, 3, 0)])
+def test_the_hashes_decide_whether_a_removal_leaves_intact_data(etcd, raftctl, differing, blamed, code):
+    etcd.alarm = f"memberID:{blamed} alarm:CORRUPT "
+    if differing:
+        etcd.members[differing].hash = 2
+    assert ("intact-copy" in raftctl("member remove 1 2 --dry-run -o json", code=code).out) == bool(code)
+
+
+@pytest.mark.parametrize("hashes", [(1, 2, 1), (1, 2, 3)])
+def test_no_member_is_rebuilt_while_the_others_differ(etcd, raftctl, hashes):
+    etcd.leader = 3
+    for node, value in enumerate(hashes, start=1):
+        etcd.members[node].hash = value
+    line = "replace-node 3 --with m4=http://m4:2380 --dry-run -o json"
+    rules = {one["rule"]: one for one in raftctl(line, code=5).data["rules"]}
+    assert (rules["data-agrees"]["verdict"], rules["data-agrees"]["overridable"]) == ("fail", False)
+
+
 @pytest.mark.parametrize(("options", "restored", "left_out"), [("", [1, 3], [2]), ("--member m1 --member m2", [1, 2], [3])])
 def test_a_restore_leaves_a_learner_out_unless_it_is_named(etcd, raftctl, options, restored, left_out):
     etcd.members[2].is_learner = True
