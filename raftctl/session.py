@@ -17,7 +17,6 @@ from raft_engine.common.tls import why_exposed
 from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand, TypedCommand
 from raftctl.checks.advice import workable
 from raftctl.client.bare_hosts import urls_of_bare_hosts
-from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.context_members import addresses_in, context_with_credentials, follow_members
 from raftctl.client.etcd.naming import node_named
@@ -40,6 +39,7 @@ from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.credentials.renewal import FOLDER, how_to_renew, in_folder
 from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning
 from raftctl.errors import CtlError, ExitCode
+from raftctl.keys.engine_client import EngineClient
 from raftctl.output import second_try
 from raftctl.output.prompt import Tier, check_name, confirm, is_interactive, missing_options
 from raftctl.output.render import Output, Part
@@ -176,7 +176,7 @@ class Session:
         self._use_directory_if_no_cluster_is_named()
         self._use_plaintext_if_nodes_do()
         self._resolve_bare_hosts()
-        identity = self._expected_identity()
+        identity = ClusterIdentity.of_context(self.settings, self.output.note)
         return self._new_client(self.settings.endpoints, identity)
 
     @property
@@ -191,24 +191,15 @@ class Session:
             endpoints += urls_by_bare_host.get(endpoint, [endpoint])
         self.settings.endpoints = tuple(endpoints)
 
-    def _expected_identity(self) -> ClusterIdentity:
-        """Return which cluster must answer. The context has a say only if the endpoints are its own."""
-        context_name = None
-        cluster_id = None
-        if self.settings.endpoints_are_of_context and self.settings.context is not None:
-            context_name = self.settings.context_name
-            cluster_id = self.settings.context.cluster_id
-        return ClusterIdentity(context_name, cluster_id, self.flags.confirm, self.output.note)
-
     @property
-    def engine(self) -> HttpClusterClient:
+    def engine(self) -> EngineClient:
         """The client of a raft_engine cluster, for the calls that only raft_engine supports."""
         return _require_engine(self.client)
 
     @property
     def etcd(self) -> EtcdClient:
         """The client of an etcd cluster, for the calls that only etcd supports."""
-        if isinstance(self.client, HttpClusterClient):
+        if isinstance(self.client, EngineClient):
             raise CtlError("not_supported", "this command is for etcd clusters")
         return cast("EtcdClient", self.client)
 
@@ -342,7 +333,7 @@ class Session:
             self._use_plaintext_if_nodes_do()
         return self._new_client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
 
-    def engine_at(self, endpoints: Sequence[str]) -> HttpClusterClient:
+    def engine_at(self, endpoints: Sequence[str]) -> EngineClient:
         """Return a client of the raft_engine nodes at these endpoints, with the credentials of the settings."""
         return _require_engine(self.client_of(endpoints))
 
@@ -355,7 +346,7 @@ class Session:
 
     def _new_engine_client(
         self, endpoints: Sequence[str], identity: ClusterIdentity, other_cluster_tls: Tls | None
-    ) -> HttpClusterClient:
+    ) -> EngineClient:
         """Return a client of raft_engine. It has the certificates and the token of the settings, unless it is for
         another cluster. In that case it has only `other_cluster_tls`, and sends no token.
         """
@@ -379,7 +370,7 @@ class Session:
             http.check_tls()
         if uses_own_credentials:
             self._warn_once_of_credentials(tls)
-        return HttpClusterClient(http, endpoints, identity)
+        return EngineClient(http, endpoints, identity)
 
     def _own_engine_tls(self, endpoints: Sequence[str]) -> Tls:
         """Return the TLS files of the settings. If one endpoint uses TLS, every node is asked over TLS (`always`)."""
@@ -636,8 +627,8 @@ def _statuses_of_cluster(observed: Observation, endpoints: Sequence[str], cluste
     return by_endpoint
 
 
-def _require_engine(client: ClusterClient) -> HttpClusterClient:
-    if not isinstance(client, HttpClusterClient):
+def _require_engine(client: ClusterClient) -> EngineClient:
+    if not isinstance(client, EngineClient):
         raise CtlError("not_supported", "etcd does not support this request", hint=Command("", engine="etcd", help=True))
     return client
 

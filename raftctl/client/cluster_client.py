@@ -3,14 +3,8 @@
 A node that answers 421 names the leader. The client follows that redirect once, and only to an address from
 the configured endpoints or their membership, so that no request and no token goes to a foreign host.
 
-A request takes one of three routes:
-
-- `_call` sends it to one given node, and `_get_each` to several.
-- `_call_leader` sends it to the leader of the last poll.
-- `_send_with_one_retry` is for keys, and needs no poll first. It tries the endpoints until one can serve the request.
-  To choose among them it sends *probes*, which are quick requests for `/livez`.
-
-`Discovery` knows the URLs, which of them are silent, and which lead to strangers.
+`_call` sends a request to one given node, `_get_each` to several, and `_call_leader` to the leader of the last poll.
+`Discovery` knows their URLs. The requests for keys are added by `raftctl/keys/engine_client.py`.
 Source: docs/http-api.md.
 """
 
@@ -18,33 +12,23 @@ from __future__ import annotations
 
 import calendar
 import time
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Container, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, TypeVar
-from urllib.parse import urlencode
 
 import msgspec
 
-from raftctl.advice import Command
 from raftctl.client.addressing import send_to_node, stream_from_node
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.discovery import Discovery
-from raftctl.client.endpoint_selection import EndpointSelector
-from raftctl.client.http import Http, NoTimeLeftError, no_node_answers
+from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
-from raftctl.client.key_protocol import condition, duration, escaped, list_path, value_in
+from raftctl.client.key_protocol import duration, escaped
 from raftctl.client.parallel import ask_each
 from raftctl.client.progress import ProgressSampler
 from raftctl.client.replies import (
-    GAVE_UP,
-    cannot_serve,
-    code_of,
     decoded,
-    key_page,
     not_an_endpoint,
-    problem_of,
-    require_endpoint,
     require_explanation,
     require_success,
 )
@@ -59,7 +43,6 @@ T = TypeVar("T")
 
 _STATUS: Final = "/v1/status"
 _JSON: Final = {"content-type": "application/json"}
-_JSON_KEYS_MAX: Final = 1000
 _PART_WITHIN_S: Final = 60.0
 """The time limit for one part of a backup. A part may be large, and the connection to the node may be slow."""
 _READ_THAT_NEEDS: Final = {
@@ -75,17 +58,12 @@ _DISK_WAIT_S: Final = 5.0
 
 
 class HttpClusterClient:
-    """A `ClusterClient`, with the requests that only raft_engine has. It is not thread-safe."""
+    """The requests of raft_engine, except those for keys. It is not thread-safe."""
 
     def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
         self._http = http
         self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
         self._progress = ProgressSampler(http.deadline)
-        self._asks_leader_for_ttls = True
-        self._asks_for_packed = True
-        """Whether to ask for lists in the packed format. It becomes False when a node (0.2.0) refuses that format."""
-        self.before_next_write: Callable[[], None] | None = None
-        """Is called once, when a node has been found for a write of keys. It may read keys."""
 
     def close(self) -> None:
         self._http.close()
@@ -94,11 +72,6 @@ class HttpClusterClient:
     def cluster(self) -> str:
         name, _id = self._nodes.identity.meant or ("", "")
         return name
-
-    @property
-    def cluster_id(self) -> str:
-        """The id of the cluster that requests are for. It changes when the client follows the nodes into a new cluster."""
-        return self._nodes.identity.id
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         return self._progress.observe(lambda: self._nodes.observe(full_timeout_for=full_timeout_for))
@@ -407,258 +380,6 @@ class HttpClusterClient:
         body = {"checksum": checksum, "size_bytes": size_bytes, "offset": offset, "data": data}
         return self._call(node, "PUT", "/v1/new-cluster", models.NewClusterReply, body, wait_s=wait_s)
 
-    # -- data --------------------------------------------------------------------------------------
-
-    def kv_put(
-        self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str, ttl_s: float | None = None
-    ) -> models.WriteReply:
-        headers = {"content-type": "application/octet-stream", "idempotency-key": request_id}
-        headers |= condition(revision, create=create)
-        query = "" if ttl_s is None else f"?ttl={duration(ttl_s)}"
-        reply = self._send_with_one_retry("PUT", f"/v1/kv/{escaped(key)}{query}", value, headers)
-        return decoded(reply, models.WriteReply, "the leader")
-
-    def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> models.WriteReply:
-        headers = {"idempotency-key": request_id} | condition(revision, create=False)
-        return decoded(
-            self._send_with_one_retry("DELETE", f"/v1/kv/{escaped(key)}", None, headers), models.WriteReply, "the leader"
-        )
-
-    def kv_write_all(self, operations: Sequence[Mapping[str, object]], *, request_id: str) -> models.WriteReply:
-        """Carry out all operations atomically, in one log entry.
-
-        Raises:
-            CtlError: `precondition_failed` if a condition fails. The error's `key` names the key of that
-                condition.
-        """
-        headers = {**_JSON, "idempotency-key": request_id}
-        body = msgspec.json.encode({"ops": operations})
-        return decoded(self._send_with_one_retry("POST", "/v1/kv", body, headers), models.WriteReply, "the leader")
-
-    def kv_delete_prefix(self, prefix: bytes, *, after: bytes, upto_revision: int) -> models.Deletion:
-        """Let the leader delete the next keys with a prefix, unless their revision is higher than `upto_revision`."""
-        query = urlencode({"prefix": prefix, "after": after, "upto_revision": upto_revision})
-        return decoded(self._send_with_one_retry("DELETE", f"/v1/kv?{query}"), models.Deletion, "the leader")
-
-    def kv_get(self, key: bytes, *, consistency: str) -> models.Value:
-        reply = self._send_with_one_retry("GET", f"/v1/kv/{escaped(key)}?consistency={consistency}")
-        return value_in(reply)
-
-    def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> models.KeyPage:
-        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `count` or `usage`.
-
-        A node that does not know the content sends rows.
-        """
-        path = list_path(prefix, after, consistency)
-        if self._asks_for_packed:
-            reply = self._send_with_one_retry("GET", f"{path}&limit={limit}&packed={content}")
-            if content == "usage" and reply.status == 400 and code_of(reply) == "malformed":  # a node before 0.8
-                reply = self._send_with_one_retry("GET", f"{path}&limit={limit}&packed=rows")
-            if not _is_parameter_unknown(reply):
-                return key_page(reply)
-            self._asks_for_packed = False
-        return key_page(self._send_with_one_retry("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
-
-    def kv_list_with_expiry(
-        self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, only: bool = False, timed: bool = False
-    ) -> models.KeyPage | None:
-        """Return a page of rows with its field `expiring`, or None if the node is too old for that.
-
-        Args:
-            only: Leave out the permanent keys.
-            timed: Prefer the leader's page if a key expires. Each node counts a ttl from its own start at the earliest,
-                and the leader's count decides.
-        """
-        path = f"{list_path(prefix, after, consistency)}&limit={limit}&packed=rows&expiry={'only' if only else 'true'}"
-        reply = self._send_with_one_retry("GET", path)
-        if _is_parameter_unknown(reply):
-            return None
-        page = key_page(reply)
-        if page.expiring is None:  # a proxy has dropped the parameter
-            return None
-        is_from_follower = reply.headers.get("x-raft-leader") != reply.headers.get("x-raft-node")
-        if timed and page.expiring and is_from_follower and consistency != "stale":
-            return self._page_of_leader(path) or page
-        return page
-
-    def _page_of_leader(self, path: str) -> models.KeyPage | None:
-        """Return the leader's page. Once the leader has proved too old or out of reach, return None without asking."""
-        if not self._asks_leader_for_ttls:
-            return None
-        with suppress(CtlError):
-            leader = self._nodes.leader()
-            page = key_page(self._send(leader, self._nodes.url_of(leader), "GET", path, None, 0.0))
-            if page.expiring is not None:
-                return page
-        self._asks_leader_for_ttls = False
-        return None
-
-    @property
-    def http(self) -> Http:
-        return self._http
-
-    def polled_urls(self) -> dict[str, bool]:
-        """Return the endpoints and the members, each with whether it has answered the latest poll.
-
-        Raises:
-            CtlError: The endpoints belong to different clusters.
-        """
-        self._nodes.learn_cluster()
-        urls = self._candidates(needs_leader=False) or self._nodes.endpoints
-        return {self._http.with_scheme_in_use(url): url not in self._nodes.history.unanswered for url in urls}
-
-    # -- routing of requests for keys --------------------------------------------------------------
-
-    def _send_with_one_retry(
-        self,
-        method: str,
-        path: str,
-        body: bytes | None = None,
-        headers: Mapping[str, str] | None = None,
-    ) -> Reply:
-        """Send a request to a node that can serve it, and try a second time if the first try may have missed that node.
-
-        The second try is safe, because no node has carried out the request: each node has either refused it
-        or was not reached.
-        """
-        self._nodes.learn_cluster()
-        silent_before = set(self._nodes.history.unanswered)
-        cluster_id_before = self._nodes.identity.id
-
-        first = or_error(self._send_to_first_able_node, method, path, body, headers)
-        if isinstance(first, CtlError):
-            if self._poll_for_better_route(first, silent_before, cluster_id_before):
-                return self._send_to_first_able_node(method, path, body, headers)
-            raise first
-
-        is_refused = first.status == 421 or cannot_serve(first)
-        if is_refused and self._nodes.poll_for_balancer():
-            # A balancer may have chosen the node that refused. The second try names the leader that the poll has found.
-            return self._send_to_first_able_node(method, path, body, headers)
-        return first
-
-    def _poll_for_better_route(self, error: CtlError, silent_before: set[str], cluster_id_before: str) -> bool:
-        """Return whether a second try may reach a node, after the first try has failed with `error`.
-
-        There are three such cases:
-
-        - The nodes have begun a new cluster, as after a recovery, and a poll has switched to that cluster.
-        - A node may have been too slow for its first probe. Its second probe gets the full timeout.
-        - The leader may be reachable only through a balancer, which a poll has found.
-
-        Args:
-            silent_before: The URLs that were silent before the first try.
-            cluster_id_before: The id of the expected cluster before the first try.
-        """
-        if error.code not in {"other_cluster", "unreachable"}:
-            return False
-
-        nodes = self._nodes
-        has_met_stranger = error.code == "other_cluster" or nodes.identity.has_refused
-        if has_met_stranger:
-            nodes.observe()
-            return nodes.identity.id != cluster_id_before
-
-        newly_silent = nodes.history.unanswered - silent_before
-        may_be_slow = nodes.may_wait and bool(newly_silent)
-        may_be_behind_balancer = nodes.poll_for_balancer()
-        return may_be_slow or may_be_behind_balancer
-
-    def _send_to_first_able_node(
-        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
-    ) -> Reply:
-        """Send a request to the first endpoint or member that can serve it, and follow one redirect to the leader.
-
-        The next node is tried if a node is unreachable, knows no leader, does not participate, or cannot confirm
-        a read in time. In each case, the node has changed nothing.
-
-        Returns:
-            The reply of the node that served the request, or else the most informative refusal.
-
-        Raises:
-            CtlError: No node has answered, or the request has failed in a way that rules out trying the next node.
-        """
-        urls = self._candidates(needs_leader=_needs_leader(method, path))
-        selector = EndpointSelector(urls, self._nodes.history, self._probe)
-        # The probe checks a node's cluster. A single endpoint gets no probe, so it is checked here before a change.
-        is_unprobed_change = method != "GET" and len(urls) == 1
-        refusals: list[Reply] = []
-        while (url := selector.next()) is not None:
-            if is_unprobed_change:
-                self._require_expected_cluster(url)
-            if method != "GET" and (prepare := self.before_next_write) is not None:
-                self.before_next_write = None
-                prepare()
-            try:
-                reply = self._send_and_record(method, url, path, body, headers)
-            except CtlError as error:
-                if error.code != "unreachable":
-                    raise
-                selector.silent[url] = error
-                continue
-            if reply.status == 421 or _names_unreached_leader(method, reply):
-                leader_url = self._nodes.leader_of(reply, url)
-                selector.reach(leader_url)  # raises if the leader is known to be silent, or fails its probe
-                return self._send_and_record(method, leader_url, path, body, headers)
-            if _is_unconfirmed_read(method, reply):
-                self._nodes.history.move_to_end(url)
-                refusals.append(reply)
-            elif cannot_serve(reply):
-                refusals.append(reply)
-            else:
-                return reply
-        if refusals:
-            return _most_informative(method, refusals)
-        raise _no_answer([*self._errors_of_strangers(), *selector.silent.values()])
-
-    def _candidates(self, *, needs_leader: bool) -> list[str]:
-        """Return the URLs to try: the endpoints, then the members.
-
-        With `needs_leader`, the last known leader comes first. If it no longer leads, it refuses like any other node.
-        """
-        nodes = self._nodes
-        urls = [url for url in dict.fromkeys([*nodes.history.order, *nodes.urls.values()]) if url not in nodes.strangers]
-        if needs_leader:
-            urls.sort(key=lambda url: url != nodes.history.leader)  # False sorts first, and the others keep their order
-        return urls
-
-    def _probe(self, url: str) -> CtlError | None:
-        """Return why a node cannot be used, or None if it can. A node that did not answer before gets the
-        full request timeout.
-        """
-        within_s = self._http.full_timeout_s if url in self._nodes.history.unanswered else self._http.poll_timeout_s
-        reply = self._nodes.get(url + "/livez", within_s=within_s)
-        if isinstance(reply, CtlError):
-            return reply
-        return self._nodes.stranger(url, reply)
-
-    def _require_expected_cluster(self, url: str) -> None:
-        if (error := self._nodes.stranger(url)) is not None:
-            raise error
-
-    def _send_and_record(
-        self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
-    ) -> Reply:
-        """Send a request, and record whether the URL was silent and whether it leads, for the choice of the next URL."""
-        # At a balancer, the request names the leader, and is repeated until it reaches that node.
-        leader = self._nodes.leader_behind(url)
-        send = self._http.send if leader is None else partial(send_to_node, self._http, leader)
-        try:
-            reply = send(method, url + path, body=body, headers=headers)
-        except CtlError:
-            self._nodes.history.note(url, is_silent=True)
-            raise
-        if reply.status == 500:  # the node's engine has failed, and would fail the next request too
-            self._nodes.history.move_to_end(url)
-        if _needs_leader(method, path):
-            has_failed = reply.status == 421 or reply.status >= 500 or cannot_serve(reply)
-            self._nodes.history.leader = None if has_failed else url
-        return require_endpoint(require_explanation(reply, method, url), method, url, path)
-
-    def _errors_of_strangers(self) -> list[CtlError]:
-        """Return an error for each URL that is not tried because its node belongs to another cluster."""
-        return [CtlError(why.code, f"{url} {why.message}", hint=why.hint) for url, why in self._nodes.strangers.items()]
-
     # -- one request -------------------------------------------------------------------------------
 
     def _act(
@@ -714,45 +435,6 @@ class HttpClusterClient:
         return require_explanation(reply, method, url)
 
 
-def _needs_leader(method: str, path: str) -> bool:
-    """Return whether a follower refuses this key-value request."""
-    return method != "GET" or "consistency=lease" in path
-
-
-def _names_unreached_leader(method: str, reply: Reply) -> bool:
-    """Return whether a follower could not forward a write to the leader that it knows. raftctl may still reach it."""
-    problem = problem_of(reply) if method != "GET" and reply.status == 503 else None
-    return problem is not None and problem.code == "no_leader" and problem.leader is not None
-
-
-def _is_unconfirmed_read(method: str, reply: Reply) -> bool:
-    """Return whether a node gave up a read, because the read was not confirmed in time."""
-    return method == "GET" and reply.status >= 500 and code_of(reply) == GAVE_UP
-
-
-def _most_informative(method: str, refusals: Sequence[Reply]) -> Reply:
-    """Return the refusal to report. One about the whole cluster says more than the error of a stopped node."""
-    about_cluster = [one for one in refusals if _is_unconfirmed_read(method, one) or code_of(one) == "no_leader"]
-    return about_cluster[-1] if about_cluster else refusals[0]
-
-
-def _no_answer(errors: Sequence[CtlError]) -> CtlError:
-    """Return the one error to report for a request that no node has answered, given the error of each URL."""
-    if len(errors) == 1:
-        return errors[0]
-    if not any(_shows_silence(error) for error in errors):
-        return errors[0]
-    for error in errors:
-        if isinstance(error, NoTimeLeftError):
-            return error  # that node may be healthy, so "no node answers" would be wrong
-    return no_node_answers([(error.message, error.hint) for error in errors], check_with=Command("status"))
-
-
-def _shows_silence(error: CtlError) -> bool:
-    """Return whether a node had time to answer, and did not. A node of another cluster has answered."""
-    return not isinstance(error, NoTimeLeftError) and error.code != "other_cluster"
-
-
 def _unix_time(date: str) -> float | None:
     """Return the time of an HTTP date (RFC 9110, 5.6.7: the preferred format)."""
     try:
@@ -767,7 +449,3 @@ def _with_wait(path: str, wait_s: float) -> str:
 
 def _expectation(expect: Expect | None) -> dict[str, object]:
     return {} if expect is None else {"expect": expect}
-
-
-def _is_parameter_unknown(reply: Reply) -> bool:
-    return reply.status == 400 and code_of(reply) == "unknown_parameter"

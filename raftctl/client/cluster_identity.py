@@ -27,6 +27,7 @@ from raftctl.cluster.foreign_nodes import formed_and_valid
 from raftctl.cluster.models import NodeStatus
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.known_clusters import KnownCluster, recall, remember
+from raftctl.config.settings import Settings
 from raftctl.errors import CtlError
 from raftctl.text import listed, printable
 
@@ -62,8 +63,13 @@ class ClusterIdentity:
         """A text that names the endpoints' clusters, if they are divided and nothing decides between them; else empty."""
         self.is_final = self._is_named
         """Whether not even a successor may take the place of the cluster."""
-        self.has_refused = False
-        """Whether `refusal` has rejected a node of another cluster, which may be the successor of the expected cluster."""
+
+    @classmethod
+    def of_context(cls, settings: Settings, report: Callable[[Hint], None] = lambda _text: None) -> ClusterIdentity:
+        """Return which cluster must answer. The context has a say only if the endpoints are its own."""
+        if settings.endpoints_are_of_context and settings.context is not None:
+            return cls(settings.context_name, settings.context.cluster_id, settings.flags.confirm, report)
+        return cls(confirmed=settings.flags.confirm)
 
     @property
     def _is_divided(self) -> bool:
@@ -189,7 +195,6 @@ class ClusterIdentity:
         """Return the error for a node of another cluster, to which nothing may be sent. Return None for any other node."""
         if not self.id or cluster_id in {"", self.id}:
             return None
-        self.has_refused = True
         ours = self.id[:8] if self._known is None else f"{printable(self._known.name)!r} ({self.id[:8]})"
         return CtlError("other_cluster", f"{url} belongs to cluster {cluster_id[:8]}, not to {ours}", hint=self._hint())
 

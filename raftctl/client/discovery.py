@@ -37,11 +37,10 @@ import msgspec
 from raftctl.advice import see
 from raftctl.client.addressing import Search, check_is_safe
 from raftctl.client.cluster_identity import ClusterIdentity
-from raftctl.client.endpoint_selection import ALONE_S, EndpointHistory
 from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Reply
-from raftctl.client.parallel import ParallelCalls, call_all
-from raftctl.client.replies import cluster_id_of, converted, decoded, failure, problem_of
+from raftctl.client.parallel import ALONE_S, ParallelCalls, call_all
+from raftctl.client.replies import converted, decoded, failure, problem_of
 from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
@@ -84,8 +83,8 @@ class Discovery:
     def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity) -> None:
         self._http = http
         self.identity = identity
-        http.cluster = identity.id
-        self.strangers: dict[str, CtlError] = {}
+        http.identity = identity
+        self._strangers: dict[str, CtlError] = {}
         """The URLs whose nodes belong to another cluster according to the last polls, each with the error that says so."""
         self.endpoints = [http.with_scheme_in_use(endpoint.rstrip("/")) for endpoint in endpoints]
         self._trusted_addresses = {
@@ -109,8 +108,6 @@ class Discovery:
         self._has_polled = False
         self._has_old_nodes = False
         """Whether any node is too old to refuse a request that is addressed to another node."""
-        self.history = EndpointHistory(self.endpoints)
-        """Which endpoints answer, for requests that any node can serve."""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         """Poll all endpoints and, as soon as an endpoint answers, the members that are not endpoints.
@@ -146,7 +143,6 @@ class Discovery:
 
         observed = Observation(nodes=tuple(_reports(outcomes, whereabouts)), balancers=tuple(sorted(self.balancers)))
         self._remember(observed)
-        self._note_who_was_silent(outcomes, whereabouts)
         return observed
 
     # -- round 1: endpoints and members -------------------------------------------------------------
@@ -223,20 +219,19 @@ class Discovery:
         """
         self._update_identity(_statuses(outcomes))
         judged = _with_misplaced_as_errors(outcomes, self.identity.meant)
-        self.strangers = {
+        self._strangers = {
             url: one for url, one in judged.items() if isinstance(one, CtlError) and one.code == "other_cluster"
         }
 
         # Every node of the expected cluster may name the members, even one that has another node's id.
-        own_outcomes = [outcome for url, outcome in outcomes.items() if url not in self.strangers]
+        own_outcomes = [outcome for url, outcome in outcomes.items() if url not in self._strangers]
         homes = _ids_by_home(_members(own_outcomes)).keys()
-        left_out = self.strangers.keys() - {*self.endpoints, *homes}
+        left_out = self._strangers.keys() - {*self.endpoints, *homes}
         return {url: outcome for url, outcome in judged.items() if url not in left_out}
 
     def _update_identity(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
         """Record the cluster that the endpoints belong to."""
         self.identity.learn({url: statuses[url] for url in self.endpoints if url in statuses}, is_sure=is_sure)
-        self._http.cluster = self.identity.id
 
     def _may_have_polled_other_cluster(self, earlier_id: str) -> bool:
         """Return whether round 1 may have asked the members of another cluster than the one that is now expected."""
@@ -245,7 +240,7 @@ class Discovery:
         if earlier_id:
             return True  # another cluster has taken the place of the one that round 1 expected
         # Round 1 had no id to go by. That matters only if the replies came from several clusters.
-        return bool(self.strangers)
+        return bool(self._strangers)
 
     # -- round 3: balancers -------------------------------------------------------------------------
 
@@ -407,61 +402,20 @@ class Discovery:
             any_balancer = min(answering_urls)
             self.urls |= {node: any_balancer for node in self._home_by_id if observed.status(node) is None}
         self._leader = observed.leader_id
-        self.history.leader = self.urls.get(self._leader or 0)
         self._has_polled = True
         self._has_old_nodes |= any(not status.checks_addressee for status in observed.statuses)
 
-    def _note_who_was_silent(self, outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts) -> None:
-        for url, outcome in outcomes.items():
-            was_asked_directly = url not in whereabouts.balancer_by_home
-            had_time_to_answer = not isinstance(outcome, NoTimeLeftError)
-            if was_asked_directly and had_time_to_answer:
-                self.history.note(url, is_silent=_is_silent(outcome))
-
     # -- for requests that no poll precedes ---------------------------------------------------------
 
-    def poll_for_balancer(self) -> bool:
-        """Return whether an endpoint that answers is not a member's own URL, and so may be a balancer.
-
-        This polls the nodes again, unless an earlier poll has found no balancer or no time is left.
-        """
-        has_no_balancer = self._has_polled and not self.balancers
-        if has_no_balancer or not self.history.answered or not self._http.has_time:
-            return False
-        self.observe()
-        homes = set(self._home_by_id.values())
-        if not homes:
-            return False
-        return any(url not in homes for url in self.history.answered)
-
-    def leader_behind(self, url: str) -> int | None:
-        """Return the leader, if `url` is a balancer."""
-        return self._leader if url in self.balancers else None
-
-    def learn_cluster(self) -> None:
-        """Determine the cluster for a request that no poll precedes. The cluster that most endpoints report is chosen.
+    def learn_cluster(self) -> dict[str, NodeStatus]:
+        """Choose the cluster that most endpoints report, for a request that no poll precedes. Return their statuses.
 
         Once one endpoint has answered, the other endpoints get only a short time. The cluster is not
         remembered if too few endpoints reported it.
-
-        Raises:
-            CtlError: The endpoints belong to different clusters.
         """
-        if self.identity.must_be_learned(len(self.endpoints)):
-            statuses, has_majority = self._ask_until_majority()
-            self._note_who_was_quick(statuses)
-            self._update_identity(statuses, is_sure=has_majority)
-            self.strangers = misplaced(statuses, self.identity.meant)
-        self.identity.check_is_one()
-
-    def _note_who_was_quick(self, statuses: Mapping[str, NodeStatus]) -> None:
-        for url in self.endpoints:
-            if url in statuses:
-                self.history.note(url, is_silent=False)
-            elif statuses:
-                self.history.move_to_end(url)  # it was not awaited, so it may only be slower
-            else:
-                self.history.note(url, is_silent=True)
+        statuses, has_majority = self._ask_until_majority()
+        self._update_identity(statuses, is_sure=has_majority)
+        return statuses
 
     def _ask_until_majority(self) -> tuple[dict[str, NodeStatus], bool]:
         """Return the statuses of the quickest endpoints, and whether most endpoints have reported the same cluster."""
@@ -480,23 +434,6 @@ class Discovery:
             if 2 * ids.count(status.cluster_id) > len(self.endpoints):
                 return statuses, True
         return statuses, False
-
-    def stranger(self, url: str, livez: Reply | None = None) -> CtlError | None:
-        """Return an error if the node belongs to another cluster, or cannot be asked for its cluster. Thread-safe.
-
-        Args:
-            livez: The node's reply to a probe, which names the cluster. Nodes of 0.1.0 name the cluster only
-                in their status.
-        """
-        if not self.identity.id:
-            return None
-        cluster = livez.headers.get("x-raft-cluster") if livez is not None else None
-        if cluster is None:
-            reply = self.get(url + _STATUS)
-            if isinstance(reply, CtlError):
-                return reply
-            cluster = cluster_id_of(reply)
-        return self.identity.refusal(url, cluster)
 
     # -- asking for statuses ------------------------------------------------------------------------
 

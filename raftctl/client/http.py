@@ -25,6 +25,7 @@ from urllib.parse import quote
 
 from raftctl.advice import NO_ADVICE, Advice, Command, Hint
 from raftctl.client.access import Access
+from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
 from raftctl.client.tls import explained
 from raftctl.client.transport import (
@@ -120,8 +121,8 @@ class Http:
         self._transport = Transport(direct=self.tls.direct)
         self._answered_polls: set[str] = set()
         """The URLs of the polls that have been answered so far."""
-        self.cluster = ""
-        """The id of the cluster that requests are for. Nodes of other clusters refuse the requests. Polls carry no id."""
+        self.identity = ClusterIdentity()
+        """The cluster that requests are for. Nodes of other clusters refuse the requests. Polls carry no id."""
 
     @property
     def poll_timeout_s(self) -> float:
@@ -245,8 +246,8 @@ class Http:
 
     def _headers(self, url: str, headers: Mapping[str, str] | None) -> dict[str, str]:
         all_headers = {**_DEFAULT_HEADERS, **(headers or {})}
-        if self.cluster and not url.endswith(_POLLS):
-            all_headers["x-raft-cluster"] = self.cluster
+        if self.identity.id and not url.endswith(_POLLS):
+            all_headers["x-raft-cluster"] = self.identity.id
         if (token := self.access.token.last()) is not None and not url.endswith(_PROBE):
             all_headers["authorization"] = f"Bearer {token}"
         return all_headers

@@ -1,6 +1,6 @@
 """The interface between raftctl and a cluster.
 
-`ClusterClient` has the calls that both engines support (`Session.client`). `HttpClusterClient` adds the calls
+`ClusterClient` has the calls that both engines support (`Session.client`). `EngineClient` adds the calls
 of raft_engine (`Session.engine`), and `EtcdClient` adds the calls of etcd (`Session.etcd`). The packages
 above know no URL paths. Each method returns the reply or raises `CtlError`. If the reply to a change is lost,
 the error has `outcome_unknown`.

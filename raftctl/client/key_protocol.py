@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
 from urllib.parse import urlencode
 
-from raftctl.advice import Advice, Command
 from raftctl.client.http_types import Reply
 from raftctl.client.replies import not_an_endpoint, require_success
 from raftctl.cluster.models import Value
-from raftctl.errors import CtlError
-
-_NODES_RUNNING: Final = Advice("check that the nodes are running", Command("status"))
 
 
 def condition(revision: int | None, *, create: bool) -> dict[str, str]:
@@ -40,15 +35,3 @@ def value_in(reply: Reply) -> Value:
     if not revision.isdecimal():
         raise not_an_endpoint("the node", "its ETag is not a revision")
     return Value(reply.body, int(revision))
-
-
-def deadline_error(last_error: CtlError, unknown_outcome: CtlError | None, tried_for_s: float, option: str) -> CtlError:
-    """Return the error at the deadline. An unknown outcome decides its code, because that attempt may have taken effect."""
-    decisive = unknown_outcome or last_error
-    message = decisive.message
-    if decisive is not last_error:
-        message += f"; then: {last_error.message}"
-    if tried_for_s:
-        message += f"; gave up after {tried_for_s:g} s ({option})"
-    hint = decisive.hint or last_error.hint or _NODES_RUNNING
-    return CtlError(decisive.code, message, hint=hint, rule_ids=decisive.rule_ids, status=decisive.status)

@@ -14,6 +14,8 @@ from raftctl.errors import CtlError, or_error
 T = TypeVar("T")
 R = TypeVar("R")
 
+ALONE_S: Final = 0.1
+"""How long to wait for a better answer once there is one that will do."""
 AT_ONCE_MAX: Final = 32
 """Further calls wait for a free thread; clusters seldom have more than nine nodes."""
 

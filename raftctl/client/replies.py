@@ -13,7 +13,6 @@ from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.http_types import Reply
 from raftctl.cluster import models
 from raftctl.cluster.models import NodeStatus
-from raftctl.error_codes import Trait, meaning_of
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
@@ -27,8 +26,6 @@ _HINTS_FOR_RAFTCTL: Final[Mapping[str, Hint]] = {
     "raft_running": Advice("the engine was started meanwhile", see("status")),
 }
 """For these error codes, the node's hint names an HTTP request. That would not help a user of raftctl."""
-GAVE_UP: Final = "timed_out"
-"""Error code of a read that was not confirmed in time, for example on an isolated node."""
 
 # The first use of a Struct by msgspec in two threads at once crashes the interpreter (0.22), so it
 # happens here, before there is a second thread. A signal during a first use crashes it too, which is
@@ -134,18 +131,12 @@ def problem_of(reply: Reply) -> models.Problem | None:
         return None
 
 
-def cluster_id_of(reply: Reply) -> str:
-    """Return the cluster id that a status names, or an empty string. Thread-safe, because no msgspec Struct is used."""
+def status_in(reply: Reply) -> NodeStatus | None:
+    """Return the status in a reply, if it has one. Thread-safe."""
     try:
-        raw = msgspec.json.decode(reply.body)
+        return msgspec.json.decode(reply.body, type=NodeStatus, strict=False) if reply.status == HTTPStatus.OK else None
     except (msgspec.MsgspecError, UnicodeDecodeError):
-        return ""
-    return str(raw.get("cluster_id") or "") if isinstance(raw, dict) else ""
-
-
-def cannot_serve(reply: Reply) -> bool:
-    """Return whether the node did nothing, so that another node may serve the request."""
-    return reply.status in {409, 503} and meaning_of(code_of(reply)).has(Trait.CANNOT_SERVE)
+        return None
 
 
 def code_of(reply: Reply) -> str:
@@ -163,7 +154,8 @@ def failure(reply: Reply, where: str) -> CtlError:
                 "too_large", f"a proxy in front of {where} refuses a request of this size", hint=hint, status=413
             )
         message = f"{where} answered with status {reply.status} and no explanation"
-        check = Advice(_CHECK_ENDPOINTS, "for an etcd cluster: --engine etcd")
+        is_of_balancer = reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+        check = Advice(_CHECK_ENDPOINTS, see("status") if is_of_balancer else "for an etcd cluster: --engine etcd")
         return CtlError("not_an_endpoint", message, hint=check, status=reply.status)
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
     advice = _HINTS_FOR_RAFTCTL.get(problem.code) or problem.advice

@@ -81,7 +81,7 @@ def load_httpx() -> None:
     import raftctl.client.connector  # noqa: F401, PLC0415 (imports httpx and httpcore)
 
 
-def in_background(work: Callable[[], None]) -> None:
+def in_background(work: Callable[[], object]) -> None:
     """Run `work` on a thread that does not keep the program from ending."""
     threading.Thread(target=work, daemon=True).start()
 

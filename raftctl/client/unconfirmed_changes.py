@@ -31,6 +31,8 @@ prepare work.
 
 The paths are those of raft_engine. `Txn` and `Lease` match the gRPC methods of etcd.
 """
+_NODE_TIMEOUT: Final = re.compile(r"[?&]timeout=\w+$")
+"""The part of a URL that differs between the attempts of one request."""
 _TYPED_MAX: Final = 400
 """The length limit of the command line, in characters. Nodes record 500 characters, which must include the invocation id."""
 
@@ -77,7 +79,7 @@ class UnconfirmedChanges:
             yield lambda _status: None
             return
         self._on_change()
-        request = f"{method} {url}"
+        request = f"{method} {_NODE_TIMEOUT.sub('', url)}"
         is_change = not _BOOKKEEPING.search(url)
         is_retry = request in self._unconfirmed
         self._unconfirmed[request] = None

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from raftctl.keys.awaited_blocks import AsyncLock
     from raftctl.keys.blocking import Keys
     from raftctl.keys.blocks import Lock
+    from raftctl.keys.errors import Unavailable
     from raftctl.keys.following import Change, Update, Updates
     from raftctl.keys.values import Check, Delete, Item, Put
 
@@ -50,12 +51,14 @@ __all__ = [
     "Refused",
     "Rejected",
     "TransportError",
+    "Unavailable",
     "Update",
     "Updates",
 ]
 _MODULES = (
     "raftctl.keys.values",
     "raft_engine.errors",
+    "raftctl.keys.errors",
     "raftctl.keys.following",
     "raftctl.keys.blocking",
     "raftctl.keys.awaited",

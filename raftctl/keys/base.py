@@ -14,6 +14,7 @@ import msgspec
 from raft_engine.common.net.endpoint_urls import endpoint_urls
 from raft_engine.errors import ConfigError
 from raftctl.client.access import Access, FromFiles
+from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import LoadedTls, load_tls
 from raftctl.config.access_file import read_access
@@ -79,7 +80,9 @@ class BaseKeys:
 
     @classmethod
     def from_context(cls, name: str | None = None, *, timeout_s: float = 10) -> Self:
-        """Return a client with the endpoints, the credentials and the `cluster-id` that raftctl would use.
+        """Return a client with the endpoints, the credentials and the cluster that raftctl would use.
+
+        If the context is bound to a cluster, the client uses no other one, except its successor after a restore or a recovery.
 
         Args:
             name: A context of raftctl. None means the current one. Variables such as `RAFTCTL_TOKEN` apply too.
@@ -93,13 +96,15 @@ class BaseKeys:
             _require_raft(settings.engine)
             files = Tls(_absolute(settings.cacert), _absolute(settings.cert), _absolute(settings.key))
             access = Access.of(files, settings.token, _absolute(settings.token_file_in_use))
-            cluster = settings.context.cluster_id if settings.context and settings.endpoints_are_of_context else None
-            return cls.__new__(cls)._set_up(settings.endpoints, access, timeout_s, cluster or "")  # noqa: SLF001
+            identity = ClusterIdentity.of_context(settings)
+            return cls.__new__(cls)._set_up(settings.endpoints, access, timeout_s, identity)  # noqa: SLF001
 
-    def _set_up(self, urls: Sequence[str], access: Access, timeout_s: float, cluster: str = "") -> Self:
+    def _set_up(
+        self, urls: Sequence[str], access: Access, timeout_s: float, identity: ClusterIdentity | None = None
+    ) -> Self:
         if any("/v1/kv/" in f"{url}/" for url in urls):  # a node would take the rest of each path for the key
             raise ConfigError("an endpoint includes the path /v1/kv; leave it out, as in https://10.0.0.1:9101")
-        caller = Caller(type(self)._new_driver(), Endpoints(urls), access, cluster=cluster)  # noqa: SLF001
+        caller = Caller(type(self)._new_driver(), Endpoints(urls), access, identity=identity or ClusterIdentity())  # noqa: SLF001
         self._store = Store(caller, _checked(timeout_s))
         return self
 

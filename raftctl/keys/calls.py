@@ -1,6 +1,7 @@
 """Sends a request to one endpoint after another, until a node gives its verdict or the call's time is over.
 
-No request names a node, and any node forwards a write. After a failure, the endpoint's idle connections are closed,
+Every request for keys passes here, that of an application as well as that of a command.
+After a failure, the endpoint's idle connections are closed,
 because a balancer may have tied them to the node that has failed.
 
 A write is repeated with the same idempotency key. The store remembers only the latest keys of all clients, and each
@@ -23,24 +24,26 @@ import msgspec
 
 from raft_engine.common.limits import IDEMPOTENCY_KEYS_REMEMBERED
 from raftctl.client.access import Access
+from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import is_plain, missing_reply, traced
 from raftctl.client.http_types import NO_TLS_FILES, Reply
 from raftctl.client.key_protocol import duration, escaped
-from raftctl.client.replies import code_of, failure, require_endpoint, require_explanation
+from raftctl.client.replies import code_of, failure, require_endpoint, require_explanation, status_in
 from raftctl.client.tls import explained
 from raftctl.client.transport import NoReplyError, NotSentError, cause_of
-from raftctl.errors import CtlError, ExitCode, or_error
+from raftctl.cluster.models import NodeStatus
+from raftctl.errors import CtlError, ExitCode
 from raftctl.keys.driver import Attempt, Driver
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.retries import Call as Call  # noqa: PLC0414 (callers find it here)
-from raftctl.keys.retries import DistrustError, Position, Retries, is_worth_repeating
+from raftctl.keys.retries import DistrustError, Position, Retries, TooLateError, is_worth_repeating
 
 T = TypeVar("T")
 
 POSITION_AGE_MAX_S: Final = 10.0
 """After this time without a reply, a write first asks for the present revision. An old one would make retries look late."""
-_SPARE_CONNECT_S: Final = 1.0
 _PAUSE_MIN_S: Final = 0.001
+_STATUS: Final = "/v1/status"
 
 
 @dataclass(slots=True, repr=False)
@@ -70,9 +73,8 @@ class Caller:
 
     Args:
         attempt_s: The time for one attempt, after which another endpoint is tried.
-        cluster: The id of the cluster for calls that name none. If it is empty, any cluster may serve them.
-        find_cluster: Returns that id anew after another cluster has answered, which may be the successor. If it cannot
-            tell, it raises the error that counts for the attempt.
+        identity: The cluster for calls that name none. If its id is empty, any cluster may serve them.
+        saves_identity: Whether a context is bound to the successor of its cluster beyond this process.
         write_headers: Further headers of every change, for the audit log.
         timeout_option: The name of the timeout in messages.
         read_only: Whether this is a dry run, in which a change is a bug.
@@ -83,15 +85,12 @@ class Caller:
     access: Access
     _: KW_ONLY
     attempt_s: float = 2.0
-    cluster: str = ""
-    find_cluster: Callable[[], str] | None = None
+    identity: ClusterIdentity = field(default_factory=ClusterIdentity)
+    saves_identity: bool = False
     write_headers: Mapping[str, str] = field(default_factory=dict)
     timeout_option: str = "timeout_s"
     read_only: bool = False
     verbose: bool = False
-
-    def __post_init__(self) -> None:
-        self._position = Position()
 
     async def ask(self, request: Request[T], call: Call) -> T:
         """Return the result of a request.
@@ -105,29 +104,23 @@ class Caller:
             call.request_id = os.urandom(16).hex()
         retries = Retries(call, self.driver.now(), self.attempt_s, request.wait_s or 0.0)
         while True:
-            url = call.endpoint = self.endpoints.choose(retries.tried)
             access_version = self.access.refresh()
+            call.sent_at = self.driver.now()
             try:
-                return await self._attempt(url, request, call, retries)
-            except _TooLateError:
+                self.identity.check_is_one()
+                call.endpoint = self.endpoints.choose(call, retries)
+                return await self._attempt(call.endpoint, request, call, retries)
+            except TooLateError:
                 if not call.errors:
-                    call.errors[url] = CtlError("unreachable", f"{url} has answered too slowly to send the request in time")
-                raise retries.at_deadline(self.timeout_option) from None
+                    message = f"{call.endpoint} has answered too slowly to send the request in time"
+                    call.errors[call.endpoint] = CtlError("unreachable", message)
+                raise retries.at_deadline(self.endpoints.round_of(call), self.timeout_option) from None
             except CtlError as error:
-                if error.code == "precondition_failed" or isinstance(error, _ForgottenError):
+                if error.code == "precondition_failed" or isinstance(error, ForgottenError):
                     raise
-                cure = or_error(self._is_cured, error, call, access_version)
-                if cure is not True:
-                    await self._prepare_retry(url, cure or error, call, retries)
-
-    def _is_cured(self, error: CtlError, call: Call, access_version: int) -> bool:
-        """Return whether the client has found newer credentials, or the successor of its cluster."""
-        if error.exit_code is ExitCode.AUTH:
-            return self.access.refresh() != access_version
-        if error.code == "other_cluster" and not call.cluster and self.find_cluster is not None:
-            before, self.cluster = self.cluster, self.find_cluster()
-            return self.cluster != before
-        return False
+                has_new_credentials = error.exit_code is ExitCode.AUTH and self.access.refresh() != access_version
+                if not has_new_credentials:
+                    await self._prepare_retry(call.endpoint, error, call, retries)
 
     async def _prepare_retry(self, url: str, error: CtlError, call: Call, retries: Retries) -> None:
         """Turn away from an endpoint that has failed, and wait for the next attempt. Raise if there is none."""
@@ -137,28 +130,49 @@ class Caller:
             self.endpoints.move_to_end(url)
             driver.disconnect(url)
         retries.note(url, error, driver.now())
-        has_ever_worked = self._position != Position()
+        has_ever_worked = self.endpoints.position != Position()
         if not has_ever_worked and not call.undecided and retries.distrusts_all(self.endpoints.urls):
             raise error  # this is a mistake in the settings, and not a renewal in progress
-        pause_s = retries.pause_s(error, self.endpoints.urls)
+        has_round_failed = is_worth_repeating(error) and retries.tried.issuperset(self.endpoints.round_of(call))
+        if has_round_failed and not call.once and await self._look_again(call, retries):
+            retries.tried.clear()
+        pause_s = retries.pause_s(error, self.endpoints.round_of(call))
         slack_s = retries.ends_at - driver.now() - retries.last_attempt_s
         if slack_s < _PAUSE_MIN_S or pause_s == math.inf:
-            raise retries.at_deadline(self.timeout_option) from error
+            raise retries.at_deadline(self.endpoints.round_of(call), self.timeout_option) from error
         if call.on_retry is not None:
             call.on_retry(error)
         await driver.sleep(min(pause_s, slack_s))
 
+    async def _look_again(self, call: Call, retries: Retries) -> bool:
+        """Return whether a failed round is to be repeated at once, because a successor has replaced the cluster."""
+        errors = {url: call.errors[url] for url in retries.tried}
+        if call.cluster or self.identity.is_final or all(error.code != "other_cluster" for error in errors.values()):
+            return False
+        statuses: dict[str, NodeStatus] = {}
+        for url in (url for url, error in errors.items() if error.code not in {"unreachable", "reply_lost"}):
+            try:
+                reply = await self._exchange(url, Request("GET", _STATUS, _no_result), call, retries)
+            except CtlError as error:
+                call.errors[url] = error  # it is still open whether this node's cluster is the successor
+                continue
+            if (status := status_in(reply)) is not None:
+                statuses[url] = status
+        before = self.identity.id
+        self.identity.learn(statuses, is_sure=self.saves_identity)
+        return self.identity.id != before
+
     async def _attempt(self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
         if call.attempts:
-            self._require_time(retries)
+            retries.check_time(self.driver.now())
         call.attempts += 1
         if request.method == "GET":
             return request.decode(await self._send(url, request, call, retries), url)
         if request.is_write and not call.undecided:
-            if self.driver.now() - self._position.seen_at > POSITION_AGE_MAX_S:
+            if self.driver.now() - self.endpoints.position.seen_at > POSITION_AGE_MAX_S:
                 await self._probe(url, request.key, call, retries)
-                self._require_time(retries)
-            call.before = self._position
+                retries.check_time(self.driver.now())
+            call.before = self.endpoints.position
             call.access_version = self.access.version
         call.undecided += 1  # it stays so if the attempt is interrupted
         try:
@@ -177,57 +191,54 @@ class Caller:
         call.undecided -= 1
         return result
 
-    def _require_time(self, retries: Retries) -> None:
-        """Send nothing if most of the time for the last attempt is gone, as after a slow probe or a pause of the process."""
-        if retries.ends_at - self.driver.now() < retries.last_attempt_s / 4:
-            raise _TooLateError
-
     async def _probe(self, url: str, key: bytes, call: Call, retries: Retries) -> None:
         """Learn the present revision from the headers of a read. Any refusal is left to the write itself.
 
         This read needs no quorum, and returns no value. A balancer may answer or block other paths, such as `/livez`.
         """
-        probe = Request("GET", f"/v1/kv/{escaped(key)}?consistency=stale", lambda _reply, _url: None, {"if-none-match": "*"})
+        probe = Request("GET", f"/v1/kv/{escaped(key)}?consistency=stale", _no_result, {"if-none-match": "*"})
         reply = await self._send(url, probe, call, retries)
         if reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not code_of(reply):
             raise failure(reply, url)
 
     async def _send(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
-        method, path = request.method, _timed_path(request, retries, self.driver.now())
-        tls = None if is_plain(url) else self.access.tls.last()
-        headers = self._headers(request, call)
         call.sent_at = self.driver.now()
+        reply = await self._exchange(url, request, call, retries)
+        self._note_reply(url, reply, call)
+        return reply
+
+    async def _exchange(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
+        """Return the reply to one request, whatever its status."""
+        method, path = request.method, timed_path(request, retries, self.driver.now())
+        tls = None if is_plain(url) else self.access.tls.last()
         attempt = Attempt(
             method,
             url,
             path,
-            headers,
+            self._headers(request, call),
             request.body,
             tls=tls.context if tls else None,
-            connect_s=min(retries.attempt_s, _SPARE_CONNECT_S) if self.endpoints.is_spare(url) else retries.attempt_s,
+            connect_s=retries.attempt_s,
             timeout_s=retries.attempt_s + retries.wait_s,
-            most_s=max(retries.ends_at - call.sent_at, 0.0),
+            most_s=max(retries.ends_at - self.driver.now(), 0.0),
         )
         try:
             with traced(method, url + path, verbose=self.verbose) as line:
                 reply = await self.driver.send(attempt)
                 line.outcome = f"{reply.status} in"
         except (NotSentError, NoReplyError) as error:
-            if isinstance(error, NotSentError):
-                self.endpoints.note_unreachable(url)
             of_tls = explained(error, url, NO_TLS_FILES, tls.credentials) if tls else None
             if of_tls and isinstance(cause_of(error), ssl.SSLCertVerificationError):
                 of_tls = DistrustError(of_tls.code, of_tls.message, hint=of_tls.hint)
             was_change_sent = method != "GET" and isinstance(error, NoReplyError)
             raise of_tls or missing_reply(error, method, url + path if was_change_sent else url) from error
-        self._note_reply(url, reply, call)
         return reply
 
     def _headers(self, request: Request[T], call: Call) -> dict[str, str]:
         headers = {"user-agent": "raftctl"}
         if (token := self.access.token.last()) is not None:
             headers["authorization"] = f"Bearer {token}"
-        if cluster := call.cluster or self.cluster:
+        if (cluster := call.cluster or self.identity.id) and request.path != _STATUS:
             headers["x-raft-cluster"] = cluster
         if request.method != "GET":
             headers |= self.write_headers
@@ -237,17 +248,19 @@ class Caller:
         return headers
 
     def _note_reply(self, url: str, reply: Reply, call: Call) -> None:
-        self.endpoints.note_answer(url)
+        self.endpoints.note_reply(url, reply)
         call.answered_by = cluster = reply.headers.get("x-raft-cluster", "")
-        if self._position.cluster and not cluster:  # a balancer has answered by itself
+        if self.endpoints.position.cluster and not cluster:  # a balancer has answered by itself
             return
         if reply.status < HTTPStatus.BAD_REQUEST or reply.status in {HTTPStatus.NOT_FOUND, HTTPStatus.PRECONDITION_FAILED}:
-            known = self._position
-            revision = max(_applied(reply) or 0, known.revision if known.cluster == cluster else 0)
-            self._position = Position(cluster, revision, self.driver.now())
+            self.endpoints.note_revision(cluster, _applied(reply) or 0, self.driver.now())
 
 
-def _timed_path(request: Request[T], retries: Retries, now: float) -> str:
+def _no_result(_reply: Reply, _url: str) -> None:
+    """Stand in for the decoding of a request whose reply is read directly."""
+
+
+def timed_path(request: Request[T], retries: Retries, now: float) -> str:
     """Return the path with the node's time limits.
 
     A node holds a write while it knows no leader. Its refusal must arrive in time, or the outcome would be unknown.
@@ -255,14 +268,10 @@ def _timed_path(request: Request[T], retries: Retries, now: float) -> str:
     if request.method == "GET" and request.wait_s is None:
         return request.path
     wait = "" if request.wait_s is None else f"wait={duration(retries.wait_s)}&"
-    return f"{request.path}{'&' if '?' in request.path else '?'}{wait}timeout={duration(retries.node_timeout_s(now))}"
+    return f"{request.path}{'&' if '?' in request.path else '?'}{wait}timeout={duration(retries.allot_node_timeout_s(now))}"
 
 
-class _TooLateError(Exception):
-    """The call has no time for the request that it was about to send."""
-
-
-class _ForgottenError(CtlError):
+class ForgottenError(CtlError):
     """The store may not have recognised a retry. A further retry would not tell more."""
 
 
@@ -279,14 +288,14 @@ def _check_retry(reply: Reply, call: Call, access_version: int) -> None:
     earlier_attempts = call.undecided - 1
     if call.is_duplicate and earlier_attempts == 1:  # among several, it may be the duplicate of a late one
         return
-    why = _why_forgotten(call.before, call.answered_by, revision or 0)
+    why = _why_forgotten(call.before, call.answered_by or call.before.cluster, revision or 0)
     if access_version != call.access_version:  # credentials with other prefixes have other idempotency keys
         why = "the client's credentials changed before its retry"
     if why:
         call.before = None  # a caller that repeats the call has been told
         outcome = "twice" if reply.status == HTTPStatus.OK else "before its condition ceased to hold"
         message = f"the write may have been carried out {outcome}: {why}"
-        raise _ForgottenError("outcome_unknown", message, hint="read the key before you retry")
+        raise ForgottenError("outcome_unknown", message, hint="read the key before you retry")
 
 
 def _why_forgotten(before: Position, cluster: str, revision: int) -> str:

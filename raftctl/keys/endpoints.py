@@ -2,47 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
+
+from raftctl.client.http_types import Reply
+from raftctl.keys.retries import Call, Position, Retries
 
 
 class Endpoints:
     """The URLs of a client. Threads share them without a lock, because a lost update only changes the order.
 
-    Args:
-        spares: URLs that may never be reachable, such as the nodes behind a balancer. An attempt there can take its
-            whole timeout. So they are tried only while no other URL accepts connections, and one at a time.
+    Attributes:
+        position: The latest revision that an endpoint has reported.
     """
 
-    def __init__(self, urls: Sequence[str], spares: Sequence[str] = ()) -> None:
-        self._order = (*urls, *spares)
-        self._spares = set(spares)
-        self._unreachable: set[str] = set()
-        self._is_spare_due = False
+    def __init__(self, urls: Sequence[str]) -> None:
+        self._given = list(urls)
+        self._failed: tuple[str, ...] = ()
+        self.position = Position()
 
     @property
     def urls(self) -> list[str]:
-        """The URLs without the spares, with those last that have failed last."""
-        return [url for url in self._order if url not in self._spares]
+        """All URLs, with those last that have failed last."""
+        known, failed = self._known(), self._failed
+        return [url for url in known if url not in failed] + [url for url in failed if url in known]
 
-    def copy(self) -> Endpoints:
-        urls = self.urls
-        return Endpoints(urls, [url for url in self._order if url not in urls])
+    def _known(self) -> list[str]:
+        return self._given
 
-    def is_spare(self, url: str) -> bool:
-        return url in self._spares
+    def round_of(self, _call: Call) -> list[str]:
+        """Return the URLs at which a call must have failed before it pauses or gives up."""
+        return self.urls
 
-    def choose(self, tried: Container[str]) -> str:
+    def choose(self, _call: Call, retries: Retries) -> str:
         """Return the best URL, and avoid those that the call has just tried."""
-        wants_spare, self._is_spare_due = self._is_spare_due, False
-        return min(self._order, key=lambda url: (self.is_spare(url) != wants_spare, url in tried))
+        return min(self.urls, key=lambda url: url in retries.tried)
 
-    def note_answer(self, url: str) -> None:
-        self._spares.discard(url)
-        self._unreachable.discard(url)
+    def note_reply(self, url: str, reply: Reply) -> None:
+        """Learn from a reply. This class learns nothing, because applications contact only the URLs that they name."""
 
-    def note_unreachable(self, url: str) -> None:
-        self._unreachable.add(url)
-        self._is_spare_due = not self.is_spare(url) and self._unreachable.issuperset(self.urls)
+    def note_revision(self, cluster: str, revision: int, now: float) -> None:
+        known = self.position
+        self.position = Position(cluster, max(revision, known.revision if known.cluster == cluster else 0), now)
 
     def move_to_end(self, url: str) -> None:
-        self._order = (*(other for other in self._order if other != url), url)
+        self._failed = (*(other for other in self._failed if other != url), url)

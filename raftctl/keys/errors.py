@@ -22,6 +22,11 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 from raftctl.errors import CtlError, ExitCode
 from raftctl.keys.retries import DistrustError, is_other_server, is_worth_repeating
 
+
+class Unavailable(ForwardToLeader):
+    """No node could serve the call in time, and nothing was written. Try again later."""
+
+
 _REFUSALS: Final[dict[str, type[Refused]]] = {
     "precondition_failed": PreconditionFailed,
     "overloaded": Overloaded,
@@ -47,7 +52,7 @@ def public(error: CtlError, *, is_read: bool = False) -> RaftError:
     if error.code == "certificate_refused":
         return TransportError(f"{error.message}; use a valid certificate from the cluster's CA (cert_file and key_file)")
     if not meaning.is_lasting and is_worth_repeating(error):
-        return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, error.message, hint=hint))
+        return Unavailable(Refusal(RefusalCode.NO_LEADER, error.message, hint=hint))
     kind = {ExitCode.AUTH: AccessDenied, ExitCode.USAGE: Rejected}.get(error.exit_code, ConfigError)
     return kind(f"{error.message}; {hint}" if hint else error.message)
 

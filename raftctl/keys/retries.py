@@ -9,9 +9,8 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from raftctl.advice import Command
-from raftctl.client.http import no_node_answers
-from raftctl.client.key_protocol import deadline_error
+from raftctl.advice import Advice, Command
+from raftctl.client.http import NoTimeLeftError, no_node_answers
 from raftctl.error_codes import Trait
 from raftctl.errors import CtlError
 
@@ -24,6 +23,8 @@ _GROWTH: Final = (1, 1, 2, 2, 4)
 """The factor of an attempt's time after each number of timeouts. If several attempts time out, the link may be slow."""
 _NODE_SHARE: Final = 0.8
 """The share of an attempt's time that the node gets. The rest is for the network."""
+_NETWORK_MAX_S: Final = 1.0
+_NODES_RUNNING: Final = Advice("check that the nodes are running", Command("status"))
 _jitter: Final = random.SystemRandom()
 
 
@@ -49,6 +50,8 @@ class Call:
         on_retry: Gets each error after which the call goes on.
         names_timeout: Whether an error mentions `timeout_s`, which makes sense only if the user has set it.
         persists: Also wait out an unexpected refusal, or a server that is no node, because these endpoints have worked before.
+        left_s: What is left of `timeout_s`, if earlier calls have used a part of it.
+        needs_leader: Whether a follower refuses the request.
 
     Attributes:
         endpoint: Where the last attempt went.
@@ -69,6 +72,8 @@ class Call:
     on_retry: Callable[[CtlError], None] | None = None
     persists: bool = False
     names_timeout: bool = True
+    left_s: float = math.inf
+    needs_leader: bool = False
     request_id: str = ""
     endpoint: str = ""
     sent_at: float = 0.0
@@ -90,6 +95,10 @@ class DistrustError(CtlError):
     """An endpoint is unreachable because the client does not accept its certificate."""
 
 
+class TooLateError(Exception):
+    """The call has no time for the request that it was about to send."""
+
+
 def is_worth_repeating(error: CtlError) -> bool:
     return error.meaning.try_again or error.meaning.try_elsewhere
 
@@ -106,9 +115,13 @@ class Retries:
         self._call = call
         self._attempt_s = call.attempt_s or attempt_s
         self.wait_s = wait_s
-        self.ends_at = now + wait_s + (call.timeout_s or math.inf)
+        self.ends_at = now + wait_s + min(call.timeout_s or math.inf, call.left_s)
         self.tried: set[str] = set()
         self.unknown_outcome: CtlError | None = None
+        self.has_looked_again = False
+        self.network_s = 0.0
+        """The time that is kept for a request and its reply to travel, judging by the latest refusal."""
+        self._node_timeout_s = math.inf
         self._timeouts = 0
         self._rounds_with_gap = 0
         self._pause_s = _FIRST_PAUSE_S
@@ -121,19 +134,30 @@ class Retries:
     @property
     def last_attempt_s(self) -> float:
         """The time that is kept for the last attempt. With less, a clear refusal would turn into an unknown outcome."""
-        return min(_LAST_ATTEMPT_S, self._call.timeout_s / 10)
+        return min(_LAST_ATTEMPT_S, self._call.timeout_s / 10) + self.network_s
 
-    def node_timeout_s(self, now: float) -> float:
+    def check_time(self, now: float) -> None:
+        """Send nothing if most of the time for the last attempt is gone, as after a slow probe or a pause of the process."""
+        if self.ends_at - now < max(self.last_attempt_s / 4, self.network_s):
+            raise TooLateError
+
+    def allot_node_timeout_s(self, now: float) -> float:
         """Return after how long the node should give up an attempt that begins now."""
-        return max(min(self.attempt_s, self.ends_at - now, 60.0) * _NODE_SHARE, 0.001)
+        left_s = self.ends_at - now
+        self._node_timeout_s = max(min(min(self.attempt_s, left_s, 60.0) * _NODE_SHARE, left_s - self.network_s), 0.001)
+        return self._node_timeout_s
 
     def note(self, url: str, error: CtlError, now: float) -> None:
         """Record a failed attempt."""
         call = self._call
         self.tried.add(url)
-        was_slow = now - call.sent_at >= self.attempt_s * _NODE_SHARE + self.wait_s
+        took_s = now - call.sent_at
+        was_slow = took_s >= self.attempt_s * _NODE_SHARE + self.wait_s
         self._timeouts += was_slow and not error.meaning.has(Trait.ELECTION)
-        was_cut_short = now >= self.ends_at and error.status is None
+        if error.status is not None and not self.wait_s:
+            held_s = self._node_timeout_s if took_s >= self._node_timeout_s else 0.0
+            self.network_s = min(2 * (took_s - held_s), _NETWORK_MAX_S)
+        was_cut_short = isinstance(error, NoTimeLeftError) or (now >= self.ends_at and error.status is None)
         if not was_cut_short or url not in call.errors:  # an attempt without time says nothing about the node
             call.errors[url] = error
         if self.wait_s:  # the search for another node gets the whole time, and no node that may hang gets to wait
@@ -166,8 +190,10 @@ class Retries:
         if not gaps:
             return errors[0] if all(map(self._is_hopeless, errors)) else None
         gap = min(gaps, key=lambda error: error.meaning.is_lasting)
-        if gap.meaning.is_lasting and any(error.meaning.has(Trait.ELECTION) for error in errors):
-            return None  # one endpoint leads to another cluster, but ours is still there
+        is_electing = any(error.meaning.has(Trait.ELECTION) for error in errors)
+        may_return = not self._call.cluster and not all(map(self._is_hopeless, errors))
+        if gap.meaning.is_lasting and (is_electing or may_return):
+            return None  # one endpoint leads to another cluster, but ours may still be there
         self._rounds_with_gap += 1
         return gap if len(gaps) == len(errors) > 1 or self._rounds_with_gap >= ROUNDS_WITH_GAP else None
 
@@ -175,25 +201,52 @@ class Retries:
         return error.meaning.is_lasting or (is_other_server(error) and not self._call.persists)
 
     def _final(self, error: CtlError) -> CtlError:
-        return error if self.unknown_outcome in {None, error} else deadline_error(error, self.unknown_outcome, 0.0, "")
+        return error if self.unknown_outcome in {None, error} else _deadline_error(error, self.unknown_outcome, 0.0, "")
 
-    def at_deadline(self, option: str) -> CtlError:
+    def at_deadline(self, urls: Sequence[str], option: str) -> CtlError:
         """Return the error of a call whose time is over. `option` names the setting of that time."""
         errors = list(self._call.errors.values())
         telling = max(errors, key=_weight)
         if self.unknown_outcome is not None and telling.code == self.unknown_outcome.code:
             telling = self.unknown_outcome  # one such message is enough
-        elif len(errors) > 1 and telling.code == "unreachable":
+        elif telling.code == "unreachable" and self._call.errors.keys() < set(urls):  # the others may be healthy
+            telling.add_hint(f"to try all nodes, use a longer {option}" if self._call.names_timeout else "")
+        elif len(errors) > 1 and telling.code == "unreachable" and all(map(_is_silence, errors)):
             telling = no_node_answers([(error.message, error.hint) for error in errors], Command("status"))
-        return deadline_error(
+        return _deadline_error(
             telling, self.unknown_outcome, self._call.timeout_s if self._call.names_timeout else 0.0, option
         )
 
 
+def _deadline_error(last_error: CtlError, unknown_outcome: CtlError | None, tried_for_s: float, option: str) -> CtlError:
+    """Return the error at the deadline. An unknown outcome decides its code, because that attempt may have taken effect."""
+    decisive = unknown_outcome or last_error
+    message = decisive.message
+    if decisive is not last_error:
+        message += f"; then: {last_error.message}"
+    if tried_for_s:
+        message += f"; gave up after {tried_for_s:g} s ({option})"
+    hint = decisive.hint or last_error.hint or _NODES_RUNNING
+    return CtlError(decisive.code, message, hint=hint, rule_ids=decisive.rule_ids, status=decisive.status)
+
+
+def _is_silence(error: CtlError) -> bool:
+    """Return whether an endpoint had time to answer, and no node of the right cluster did."""
+    return error.code in {"unreachable", "other_cluster"} and not isinstance(error, NoTimeLeftError)
+
+
 def _weight(error: CtlError) -> tuple[bool, ...]:
-    """Rank an error by how much it tells. One about the whole cluster says more than that of a stopped node."""
-    meaning = error.meaning
-    return error.code == "changes_unavailable", meaning.has(Trait.ELECTION), error.code != "unreachable"
+    """Rank an error by how much it tells. One about the whole cluster says more than that of a stopped node.
+
+    A follower that names the leader says less than the leader's own failure.
+    """
+    return (
+        error.code == "changes_unavailable",
+        error.code not in {"not_leader", "other_cluster"},
+        error.meaning.has(Trait.ELECTION),
+        error.code == "timed_out",
+        not _is_silence(error),
+    )
 
 
 def is_other_server(error: CtlError) -> bool:

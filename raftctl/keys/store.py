@@ -5,6 +5,7 @@ Source: docs/clients.md.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import AsyncGenerator, Callable, Iterable
 from dataclasses import replace
 from http import HTTPStatus
@@ -45,7 +46,7 @@ class Store:
     @property
     def cluster(self) -> str:
         """The id of the cluster for calls that name none, or an empty string if any cluster may serve them."""
-        return self._caller.cluster
+        return self._caller.identity.id
 
     @property
     def attempt_s(self) -> float:
@@ -53,7 +54,7 @@ class Store:
 
     def apart(self) -> Store:
         """Return a client with its own connections and its own choice of endpoint, whose failures do not affect this one."""
-        caller = replace(self._caller, driver=type(self.driver)(), endpoints=self._caller.endpoints.copy())
+        caller = replace(self._caller, driver=type(self.driver)(), endpoints=copy.copy(self._caller.endpoints))
         return Store(caller, self.timeout_s)
 
     def avoid(self, url: str) -> None:

@@ -18,9 +18,9 @@ import pytest
 from raftctl import deadline, signals
 from raftctl.cli import program
 from raftctl.client import parallel, progress
-from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.keys import threads as key_threads
+from raftctl.keys.engine_client import EngineClient
 from raftctl.runbook import lock
 from raftctl.runbook.builtin import replace_node
 from raftctl.runbook.steps import catch_up, digest_proof, early_copy
@@ -91,7 +91,7 @@ def among_fakes(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     answers a probe at once, so a pause of the test's process must not make it seem slow. Nothing
     changes on a fake node as real time passes, so raftctl waits on the `clock`.
     """
-    monkeypatch.setattr("raftctl.client.endpoint_selection.ALONE_S", 600)
+    monkeypatch.setattr(parallel, "ALONE_S", 600)
     monkeypatch.setattr(program, "root", lambda: ROOT)
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
 
@@ -139,7 +139,7 @@ def screen(raftctl, monkeypatch):
 @pytest.fixture
 def client(cluster: FakeCluster):
     """A client that has looked at the cluster."""
-    client = HttpClusterClient(Http(request_timeout_s=5.0), [url(node) for node in (1, 2, 3)])
+    client = EngineClient(Http(request_timeout_s=5.0), [url(node) for node in (1, 2, 3)])
     client.observe()
     yield client
     client.close()

@@ -15,8 +15,8 @@ import pytest
 
 from raftctl.actions.settling import Settling
 from raftctl.client.cluster_client import HttpClusterClient
-from raftctl.client.endpoint_selection import ALONE_S
 from raftctl.client.http import Http
+from raftctl.client.parallel import ALONE_S
 from raftctl.client.transport import no_answer
 from raftctl.config.file import ConfigFile
 from raftctl.config.settings import Flags
@@ -51,10 +51,10 @@ def cluster(cluster, clock, hanging, monkeypatch):
         if node_of(request) in hanging:
             never(request)
 
-    monkeypatch.setattr("raftctl.client.endpoint_selection.ALONE_S", ALONE_S)
+    monkeypatch.setattr("raftctl.client.parallel.ALONE_S", ALONE_S)
     cluster.never = never
     cluster.hooks.append(hang)
-    for module in ("discovery", "endpoint_selection", "parallel"):
+    for module in ("discovery", "parallel"):
         monkeypatch.setattr(f"raftctl.client.{module}.ParallelCalls", functools.partial(ParallelCalls, clock))
     return cluster
 
@@ -293,7 +293,7 @@ def test_keys_are_there_at_once_beside_nodes_that_hang(cluster, raftctl, clock, 
     cluster.keys[b"colour"] = (b"red", 1)
     hanging |= silent
     raftctl(line)
-    assert clock.now <= BEGUN + ALONE_S
+    assert clock.now <= BEGUN + 2 * ALONE_S  # once for the cluster's id, and once for the leader
 
 
 @pytest.mark.slow
@@ -315,10 +315,8 @@ def test_a_key_is_read_beside_an_endpoint_that_hangs_however_little_time_there_i
 def test_a_leader_that_is_no_endpoint_is_found_without_waiting_for_an_endpoint_that_hangs(cluster, raftctl, clock, hanging):
     cluster.lead(2)
     hanging.add(8)
-    moved = problem(421, "not_leader", leader={"id": 2, "management": url(2)})
-    cluster.answers("/v1/kv/colour", moved, method="PUT", node=1)
     raftctl(f"kv put colour blue -e {url(8)} -e {url(1)}")
-    assert [1, 2] == [node for _, node, _, _ in cluster.mutations]
+    assert [2] == [node for _, node, _, _ in cluster.mutations]
     assert clock.now <= BEGUN + ALONE_S
 
 
@@ -463,7 +461,7 @@ def test_every_request_is_shown_whatever_came_of_it(cluster, raftctl, clock, han
 def test_a_change_that_was_not_answered_is_shown(cluster, raftctl, clock, hanging):
     cluster.answers("/v1/kv/colour", cluster.never, method="PUT")
     shown = raftctl("kv put colour blue -v --request-timeout 2s").err
-    assert f"PUT {url(1)}/v1/kv/colour -> no answer in 2 s, after " in shown
+    assert f"PUT {url(1)}/v1/kv/colour?timeout=1600ms -> no answer in 2 s, after " in shown
 
 
 # -- who leads -------------------------------------------------------------------------------------

@@ -17,10 +17,11 @@ from msgspec.structs import replace
 
 from raft_engine.common.ttl_keys import RECORD_PREFIX, TTL_MIN_S, record_key, record_of
 from raftctl.actions.keys.key_changes import OWN_PREFIX
-from raftctl.actions.keys.key_requests import allowed_prefixes, page_by_page, pages, until_decided
+from raftctl.actions.keys.key_requests import allowed_prefixes, new_call, page_by_page, pages
 from raftctl.client.interface import find_key
 from raftctl.cluster.models import ExpiringKey, KeyPage, Value
 from raftctl.errors import CtlError
+from raftctl.keys.retries import Call
 from raftctl.session import Session
 from raftctl.text import counted
 
@@ -111,7 +112,7 @@ class ExpiringKeys:
         if not self._has_met_earlier_node:
             session.deadline.restart()
             ask = partial(session.engine.kv_list_with_expiry, prefix, after=after, limit=size, consistency=consistency)
-            if (page := until_decided(session, partial(ask, only=only, timed=self._timed))) is not None:
+            if (page := ask(new_call(session), only=only, timed=self._timed)) is not None:
                 return page
             self._has_met_earlier_node = True
         return self._read_from_earlier_node(
@@ -185,7 +186,7 @@ def with_ttl(session: Session, key: bytes, found: Value, consistency: str) -> tu
     """
     if key.startswith(OWN_PREFIX):
         return found, None
-    page = session.engine.kv_list_with_expiry(key, after=None, limit=1, consistency=consistency, timed=True)
+    page = session.engine.kv_list_with_expiry(key, Call(0.0), after=None, limit=1, consistency=consistency, timed=True)
     if page is None:
         return found, _recorded_ttl(session, key, found.revision, consistency)
     if not page.rows or page.rows[0][0] != key:  # a key sorts first among those that begin with it

@@ -12,7 +12,7 @@ from typing import Final
 
 from raft_engine.common.ttl_keys import RECORD_PREFIX, expiring_revisions
 from raftctl.actions.keys.expiring_keys import with_ttl
-from raftctl.actions.keys.key_requests import PAGE_KEYS, pages, read_key, until_decided
+from raftctl.actions.keys.key_requests import PAGE_KEYS, new_call, pages, read_key
 from raftctl.client.interface import find_key
 from raftctl.cluster.lock_holder import LockHolder, holder_in
 from raftctl.cluster.models import Value
@@ -50,7 +50,7 @@ def check_before_write(session: Session, key: bytes, if_revision: int | None, ne
         if isinstance(found, Value) and if_revision in {None, found.revision}:
             check_value(session, key, found, new_ttl_s)
 
-    session.engine.before_next_write = check
+    session.engine.caller.before_next_write = check
 
 
 def check_value(session: Session, key: bytes, found: Value, new_ttl_s: float | None = None) -> None:
@@ -91,7 +91,7 @@ def _expiring_rows(session: Session, prefix: bytes) -> Iterator[tuple[bytes, byt
     """Yield the keys with a ttl. Unlike `ExpiringKeys`, this fetches no other values from a node before 0.8."""
     ask = partial(session.engine.kv_list_with_expiry, prefix, limit=PAGE_KEYS, consistency="linearizable", only=True)
     after = None
-    while (page := until_decided(session, partial(ask, after=after))) is not None:
+    while (page := ask(new_call(session), after=after)) is not None:
         yield from page.rows
         if page.next is None:
             return

@@ -7,18 +7,15 @@ is changed only if it still has the revision that the plan saw.
 from __future__ import annotations
 
 import contextlib
-import secrets
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 from itertools import chain
 from typing import IO, Final, NamedTuple
 
 import msgspec
 
 from raft_engine.common.texts.progress import ProgressBar
-from raftctl.actions.keys.key_requests import pages, until_decided
-from raftctl.cluster.models import Deletion
+from raftctl.actions.keys.key_requests import new_call, pages
 from raftctl.errors import CtlError
 from raftctl.session import Session
 from raftctl.text import counted, printable
@@ -237,12 +234,15 @@ class KeyWriter:
         """
         after = _BEFORE_ALL_KEYS
         while True:
+            call = new_call(self._session)
             try:
-                part = until_decided(self._session, partial(self._send_deletion, prefix, after, upto_revision))
+                part = self._session.engine.kv_delete_prefix(prefix, call, after=after, upto_revision=upto_revision)
             except CtlError as error:
                 if error.status in _NO_SUCH_ROUTE:
                     return after
                 raise
+            finally:
+                self._has_lost_reply |= call.may_be_written
             self._stop_naming_command()
             self.deleted += part.deleted
             self._count_kept(part.kept, planned_keys)
@@ -262,14 +262,6 @@ class KeyWriter:
     def _stop_naming_command(self) -> None:
         """Send further requests without the command, so that only the first one enters the history of the cluster."""
         self._session.changes.command = ""
-
-    def _send_deletion(self, prefix: bytes, after: bytes, upto_revision: int) -> Deletion:
-        """Send one request to delete the keys that follow `after`, and remember if its reply is lost."""
-        try:
-            return self._session.engine.kv_delete_prefix(prefix, after=after, upto_revision=upto_revision)
-        except CtlError as error:
-            self._has_lost_reply |= error.outcome_unknown
-            raise
 
     def _delete_rest_by_key(
         self, prefix: bytes, after: bytes, upto_revision: int, planned_keys: _PlannedKeys, end_step: Callable[[], None]
@@ -349,16 +341,14 @@ class KeyWriter:
 
     def _send(self, batch: Sequence[Change]) -> None:
         """Send a batch as one atomic request, and repeat that request until its outcome is known."""
-        request_id = secrets.token_hex(16)
+        call = new_call(self._session)
         first = batch[0]
         client = self._session.engine
         # A value that is too large for JSON is alone in its batch, and is sent as a raw body.
         if len(batch) == 1 and first.value is not None and first.json_bytes > _BATCH_BYTES_MAX:
-            send = partial(client.kv_put, first.key, first.value, revision=first.revision, create=first.revision is None)
+            client.kv_put(first.key, first.value, revision=first.revision, create=first.revision is None, call=call)
         else:
-            operations = list(chain.from_iterable(map(_operations, batch)))
-            send = partial(client.kv_write_all, operations)
-        until_decided(self._session, partial(send, request_id=request_id))
+            client.kv_write_all(list(chain.from_iterable(map(_operations, batch))), call, key=first.key)
 
 
 def _batches(changes: Iterable[Change]) -> Iterator[list[Change]]:

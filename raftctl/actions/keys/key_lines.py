@@ -12,8 +12,8 @@ Files without the tabs, such as the output of `jq`, are read as they are. `kv im
 order, in UTF-8 or UTF-16, and skips empty ones. If a line has both the base64 and the text form of a
 field, the base64 form is used, and a text that contradicts it is reported.
 The lines of `kv list -o jsonl` are accepted too, and their `revision` is
-ignored. Those that have `"expiring": true` are skipped, and those with `"expiring": null` are counted, because their
-key may have a ttl. Any other field is an error, and so is a key with two different values.
+ignored. Those that have `"expiring": true` or `ttl_ms` are skipped, and those with `"expiring": null` are counted, because
+their key may have a ttl. Any other field is an error, and so is a key with two different values.
 A line has at most 8,388,608 characters. `foreign_exports.py` reads the files of Consul and etcd.
 """
 
@@ -46,7 +46,8 @@ _ENDING_CHARACTERS: Final = 16
 _FORM: Final = Advice(
     'each line must be one object, such as {"key": "a", "value": "text"}',
     "for data in base64, name the fields key_base64 and value_base64",
-    "to convert an array: jq -c '.[]' FILE",
+    "to convert an array of texts: jq -c '.[]' FILE",
+    "an array for Consul is read as base64 if it has flags: jq 'map(.flags //= 0)' FILE",
 )
 _INDENTED_DOCUMENT: Final = re.compile(r'\{\n\s*"schema": "raftctl/')
 _FOREIGN_FIELD: Final = re.compile(r'"(flags|header|create_revision|mod_revision)"\s*:')
@@ -231,7 +232,7 @@ def _items_of_lines(lines: Iterable[str], place: _Place, seen: Completeness) -> 
         key, value = _key_and_value(line, place, number)
         if _is_contradictory(line):
             _add_to_ranges(seen.contradictory, number)
-        if line.expiring:
+        if line.expiring or line.ttl_ms is not None:
             seen.expiring += 1
             continue
         if line.expiring is None:

@@ -1,4 +1,4 @@
-"""Requests about keys: repeated until their answer is final, and continued page by page."""
+"""How commands use the client for keys: with their `--timeout`, and page by page."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ from functools import partial
 from typing import TypeVar
 
 from raftctl.client import transport
-from raftctl.client.http import NoTimeLeftError
-from raftctl.client.interface import find_key
-from raftctl.client.key_protocol import deadline_error
 from raftctl.cluster.models import KeyPage, Value
-from raftctl.errors import CtlError, ExitCode
+from raftctl.errors import CtlError, ignoring
+from raftctl.keys.retries import Call
+from raftctl.keys.store import Store
 from raftctl.session import Session
 
 T = TypeVar("T")
@@ -25,54 +24,23 @@ _REPORT_AFTER_S = 1.0
 """After this time the user is informed of the retries."""
 
 
-def until_decided(session: Session, attempt: Callable[[], T]) -> T:
-    """Retry until the answer is final. Repeating a write is safe, because its request id makes it take effect
-    only once, for as long as the cluster remembers that id.
-
-    If the reply to an attempt is lost, that attempt may have taken effect, and a later refusal does not disprove
-    that. So its error is remembered as `unknown_outcome`, and from then on refusals are retried too.
-
-    Raises:
-        CtlError: The final error, or the last error at the deadline. An attempt that may have been carried
-            out takes precedence over a later attempt that was not.
-    """
-    try_for_s = session.timeout_s
-    last_error: CtlError | None = None
-    unknown_outcome: CtlError | None = None  # the error of the last attempt that may have been carried out
+def new_call(session: Session) -> Call:
+    """Return a call that is retried until `--timeout`, and says why if that takes a while."""
     report_at = time.monotonic() + _REPORT_AFTER_S
-    is_reported = False
-    while True:
-        try:
-            return attempt()
-        except CtlError as error:
-            if _is_final(error, may_have_taken_effect=unknown_outcome is not None):
-                raise
-            if error.outcome_unknown:
-                unknown_outcome = error
-            last_error = _more_telling(last_error, error)
-            if not session.deadline.again(every_s=0.2):
-                raise deadline_error(last_error, unknown_outcome, try_for_s, "--timeout") from error
-            if not is_reported and time.monotonic() >= report_at:
-                session.output.note(f"{error.message}; retrying for up to {try_for_s:g} s")
-                is_reported = True
+
+    def report(error: CtlError) -> None:
+        if time.monotonic() >= report_at:
+            call.on_retry = None
+            session.output.note(f"{error.message}; retrying for up to {call.timeout_s:g} s")
+
+    call = Call(session.deadline.seconds, on_retry=report)
+    return call
 
 
-def _more_telling(previous: CtlError | None, latest: CtlError) -> CtlError:
-    """Return the latest error, unless its attempt had no time left. Such an error says nothing about the cluster."""
-    had_no_time_left = isinstance(latest, NoTimeLeftError) or latest.code == "out_of_time"
-    if had_no_time_left and previous is not None:
-        return previous
-    return latest
-
-
-def _is_final(error: CtlError, *, may_have_taken_effect: bool) -> bool:
-    """Return whether an error ends the retries. `may_have_taken_effect` refers to the earlier attempts."""
-    if error.meaning.try_again:
-        return False
-    is_refusal = error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
-    if is_refusal:
-        return not may_have_taken_effect  # a refusal does not tell whether an earlier attempt took effect
-    return True
+def store_of(session: Session) -> Store:
+    """Return the client for a command that may run for months. From now on, `--timeout` applies to each call."""
+    session.deadline.lift()
+    return session.engine.long_running_store(session.timeout_s)
 
 
 def pages(
@@ -99,8 +67,9 @@ def pages(
 
     def read(after_key: bytes | None, size: int) -> KeyPage:
         session.deadline.restart()
-        ask = partial(session.engine.kv_list, prefix, after=after_key, limit=size, consistency=consistency, content=content)
-        return until_decided(session, ask)
+        return session.engine.kv_list(
+            prefix, new_call(session), after=after_key, limit=size, consistency=consistency, content=content
+        )
 
     return page_by_page(read, after=after, limit=limit, page_keys=page_keys, ahead=ahead)
 
@@ -157,7 +126,9 @@ def read_key(session: Session, key: bytes) -> Value | None:
     Raises:
         CtlError: The cluster gave no answer within `--timeout`.
     """
-    return until_decided(session, partial(find_key, session.client, key, "linearizable"))
+    with ignoring("key_not_found"):
+        return session.engine.kv_get(key, consistency="linearizable", call=new_call(session))
+    return None
 
 
 def allowed_prefixes(error: CtlError) -> list[bytes]:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import groupby
 
-from raftctl.actions.keys.key_client import store_of
+from raftctl.actions.keys.key_requests import store_of
 from raftctl.advice import Advice, Command
 from raftctl.cluster.models import KeyChange
 from raftctl.error_codes import Trait

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import sys
-import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -19,7 +18,7 @@ from raftctl.actions.keys.coordination_support import requiring_coordination
 from raftctl.actions.keys.expiring_keys import ExpiringKeys, with_ttl
 from raftctl.actions.keys.key_changes import OWN_PREFIX
 from raftctl.actions.keys.key_lines import VALUE_BYTES_MAX
-from raftctl.actions.keys.key_requests import count_keys, pages, read_key, until_decided
+from raftctl.actions.keys.key_requests import count_keys, new_call, pages, read_key
 from raftctl.actions.keys.key_usage import read_usage
 from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
@@ -31,6 +30,7 @@ from raftctl.config.reading import STANDARD_INPUT, read_bytes
 from raftctl.config.settings import Engine, OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
+from raftctl.keys.calls import ForgottenError
 from raftctl.output.render import Page
 from raftctl.output.tables import Column
 from raftctl.session import Session
@@ -44,7 +44,7 @@ _TRY_FOR_S = 10.0
 """The default time for retries, which is long enough for an election and a slow disk. --timeout changes it."""
 _FORMATS_WITH_TTLS = frozenset({OutputFormat.WIDE, OutputFormat.JSON})
 """JSON Lines is not among them, because `kv import` of earlier releases refuses a line with unknown fields."""
-_LONGER = "with a longer --timeout, the write is retried, and still takes effect only once"
+_LONGER = "with a longer --timeout, raftctl retries for longer"
 
 
 @timeout_means(_TRY_FOR_S)
@@ -70,7 +70,9 @@ def put(
         if session.flags.dry_run:
             _check_write(session, key, if_revision, if_absent=if_absent, ttl_s=ttl_s)
             plan = {"key": key, "bytes": len(data), **_ttl_field(ttl_s)}
-            session.output.show("plan", plan, [f"would write {len(data)} bytes to {key}{_ttl_words(ttl_s)}"], names=[key])
+            session.output.show(
+                "plan", plan, [f"would write {len(data)} bytes to {printable(key)}{_ttl_words(ttl_s)}"], names=[key]
+            )
             return
         if not if_absent:
             held_locks.check_before_write(session, typed_bytes(key), if_revision, ttl_s)
@@ -104,19 +106,19 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
         _show_nothing_to_delete(session, key)
     elif session.flags.dry_run:
         _check_write(session, key, if_revision)
-        session.output.show("plan", {"key": key, "changed": True}, [f"would delete {key}"], names=[key])
+        session.output.show("plan", {"key": key, "changed": True}, [f"would delete {printable(key)}"], names=[key])
     else:
         if found is None:
             held_locks.check_before_write(session, typed_bytes(key), if_revision)
         else:
             held_locks.check_value(session, typed_bytes(key), found)
-        _write(session, key, "deleted", partial(session.client.kv_delete, typed_bytes(key), revision=if_revision))
+        _write(session, key, "deleted", partial(session.engine.kv_delete, typed_bytes(key), revision=if_revision))
 
 
 def _show_nothing_to_delete(session: Session, key: str) -> None:
     """Say that there is no such key, and advise `--prefix` if the key looks like one."""
     if session.flags.dry_run:
-        text = f"would delete {key}, but there is no such key"
+        text = f"would delete {printable(key)}, but there is no such key"
         session.output.show("plan", {"key": key, "changed": False}, [text], names=[key])
         return
     data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
@@ -134,7 +136,7 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
     """
     _check_consistency(consistency)
     try:
-        found = until_decided(session, lambda: session.client.kv_get(typed_bytes(key), consistency=consistency))
+        found = session.engine.kv_get(typed_bytes(key), consistency=consistency, call=new_call(session))
     except CtlError as error:
         if error.code in {"no_leader", "no_quorum"}:
             error.add_hint("to read a value that may be outdated", Command("kv get", key, consistency="stale"))
@@ -371,12 +373,13 @@ def _write(session: Session, key: str, verb: str, send: Callable[..., WriteReply
     """Send a write under one request id, and show the result. If its outcome is unknown, the error says how to check."""
     session.changes.check_with = Command("kv get", key)
     try:
-        reply = until_decided(session, partial(send, request_id=str(uuid.uuid4())))
+        reply = send(call=new_call(session))
     except CtlError as error:
         if error.code == "unclear_answer":
             error.add_hint("then check with", session.changes.check_with)
         elif error.outcome_unknown:
-            hint = Advice("the write may have taken effect; check with", session.changes.check_with, _LONGER)
+            longer = "" if isinstance(error, ForgottenError) else _LONGER
+            hint = Advice("the write may have taken effect; check with", session.changes.check_with, longer)
             raise CtlError(error.code, error.message, hint=hint, status=error.status, leader=error.leader) from error
         raise
     session.changes.seen()

@@ -23,7 +23,7 @@ from raftctl.actions.keys import held_locks
 from raftctl.actions.keys.expiring_keys import ExpiringKeys
 from raftctl.actions.keys.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.keys.key_lines import Completeness, ExportWriter, read_sorted
-from raftctl.actions.keys.key_requests import allowed_prefixes, count_keys, outermost, pages, until_decided
+from raftctl.actions.keys.key_requests import allowed_prefixes, count_keys, outermost, pages
 from raftctl.actions.keys.ttl_effects import TtlEffect, TtlEffects
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, KEY, Command
@@ -305,7 +305,7 @@ def import_keys(
         rows, completeness = _read_valid_file(stream, name)
         _warn_of_ignored_data(session, name, completeness)
         session.deadline.restart()
-        cluster = until_decided(session, session.observe_with_leader).cluster
+        cluster = _await_cluster(session)
         session.engine.stay_with_cluster()
         cluster_keys = _ClusterKeys(session)
         added, replaced, kept, reserved, with_ttl = _compare_with_cluster(cluster_keys, rows, changes, only_missing=missing)
@@ -329,6 +329,7 @@ def import_keys(
                 "replaced": replaced.count,
                 "unchanged": kept.count + with_ttl.left_count,
                 "keys": replaced.names,
+                "expiring": completeness.expiring,
                 **with_ttl.json_fields,
             },
         )
@@ -337,7 +338,24 @@ def import_keys(
             writer = _writer(session)
             writer.on_raced = with_ttl.withdraw
             writer.apply(changes, f"kv import: {counted(changes.count, 'key')}", "written")
-            _report(session, writer, "written", [*with_ttl.lines, *remarks], **with_ttl.json_fields)
+            _report(
+                session,
+                writer,
+                "written",
+                [*with_ttl.lines, *remarks],
+                expiring=completeness.expiring,
+                **with_ttl.json_fields,
+            )
+
+
+def _await_cluster(session: Session) -> str:
+    """Return the name of the cluster as soon as a node answers."""
+    while True:
+        try:
+            return session.observe_with_leader().cluster
+        except CtlError as error:
+            if not error.meaning.try_again or not session.deadline.again(every_s=0.2):
+                raise
 
 
 def _read_valid_file(stream: BinaryIO, name: str) -> tuple[Iterator[tuple[bytes, bytes]], Completeness]:

@@ -11,8 +11,7 @@ from typing import Annotated, Final
 from raft_engine.common.ttl_keys import TTL_MAX_S
 from raftctl import signals
 from raftctl.actions.keys.coordination_support import requiring_coordination
-from raftctl.actions.keys.key_client import store_of
-from raftctl.actions.keys.key_requests import read_key
+from raftctl.actions.keys.key_requests import read_key, store_of
 from raftctl.actions.roles import check_role
 from raftctl.advice import Advice, Command
 from raftctl.commands.options import argument, option

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+from contextlib import closing
 
 import certifi
 import httpx
@@ -117,16 +118,11 @@ def test_a_variable_for_other_clusters_changes_nothing_for_one_without_tls(clust
     raftctl("status")
 
 
-def test_a_probe_carries_no_token(cluster, raftctl, monkeypatch):
-    monkeypatch.setenv("RAFTCTL_TOKEN", "s3cret")
-    raftctl("status")  # learns the cluster
-    cluster.requests.clear()
-    cluster.headers.clear()
-    raftctl("kv put colour blue")
-    with_token = {
-        path: "authorization" in headers for (_, _, path, _), headers in zip(cluster.requests, cluster.headers, strict=True)
-    }
-    assert {"/livez": False, "/v1/kv/colour": True} == with_token
+def test_a_request_for_livez_carries_no_token(cluster):
+    with closing(Http(request_timeout_s=5.0, token="s3cret")) as http:
+        for path in ("/livez", "/v1/status"):
+            http.send("GET", f"http://127.0.0.1:9101{path}")
+    assert ["authorization" in headers for headers in cluster.headers] == [False, True]
 
 
 def test_no_connection_at_the_end_of_the_time_says_nothing_about_the_node(cluster, clock):

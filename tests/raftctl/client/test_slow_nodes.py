@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from tests.messages import mentions
-from tests.raftctl.fake_cluster import node_of, problem, timeout_of, url
+from tests.raftctl.fake_cluster import node_of, timeout_of, url
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
 CLUSTER = RejoinCluster
@@ -81,22 +81,3 @@ def test_a_node_that_hangs_is_refused_after_the_full_request_timeout(cluster, ra
 def test_keys_are_there_where_all_nodes_are_slow(slow, raftctl, line):
     slow |= {1, 2, 3}
     raftctl(f"{line} --timeout 0")
-
-
-def test_a_slow_leader_that_an_endpoint_names_takes_the_write(cluster, slow, raftctl):
-    cluster.lead(2)
-    slow.add(2)
-    named = problem(421, "not_leader", leader={"id": 2, "management": url(2)})
-    cluster.answers("/v1/kv/colour", named, named, method="PUT", node=1)
-    raftctl("kv put colour blue --timeout 0")
-    assert 2 == cluster.mutations[-1][1]
-
-
-def test_a_leader_that_hangs_is_not_waited_for_once_another_one_leads(cluster, raftctl, slow):
-    cluster.lead(3)
-    cluster.down[2] = httpx.ReadTimeout("paused")
-    hangs = problem(421, "not_leader", leader={"id": 2, "management": url(2)})
-    cluster.answers("/v1/kv/colour", hangs, method="PUT", node=1)
-    raftctl("kv put colour blue --timeout 0")
-    assert [1, 3] == [node for _, node, _, _ in cluster.mutations]  # the poll in between has found node 3
-    assert ["/livez"] == [path for _, node, path, _ in cluster.requests if node == 2 and path != "/v1/status"]

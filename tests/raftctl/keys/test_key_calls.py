@@ -45,14 +45,14 @@ def written(revision=START + 1, **more):
 class Script:
     """A driver that gives its answers in turn, and repeats the last one. Each letter of `hosts` is an endpoint."""
 
-    def __init__(self, *answers, hosts="abc", spares="", token_file=None, **options):
+    def __init__(self, *answers, hosts="abc", token_file=None, **options):
         self.answers = list(answers)
         self.time = 0.0
         self.applied = START
         self.probe_s = 0.0
         self.sent = []
         self.disconnected = []
-        endpoints = Endpoints([f"http://{host}" for host in hosts], [f"http://{host}" for host in spares])
+        endpoints = Endpoints([f"http://{host}" for host in hosts])
         self.store = Store(Caller(self, endpoints, Access.of(NO_TLS_FILES, None, token_file), **options), 10.0)
 
     def now(self):
@@ -150,9 +150,12 @@ def test_a_call_uses_its_time_and_no_more(answers, error):
     assert 4.7 < script.time <= 5
 
 
-def test_a_node_that_waits_for_a_leader_refuses_in_time():
+@pytest.mark.parametrize("timeout_s", [2.3, 4, 10])
+@pytest.mark.parametrize("round_trip_s", [0, 0.04, 0.3])
+@pytest.mark.parametrize("holds", [True, False])
+def test_a_node_without_a_leader_refuses_in_time(holds, round_trip_s, timeout_s):
     def hold(attempt):
-        held_s = int(attempt.path.partition("timeout=")[2].removesuffix("ms") or 5000) / 1000
+        held_s = round_trip_s + holds * int(attempt.path.partition("timeout=")[2].removesuffix("ms")) / 1000
         if held_s >= min(attempt.timeout_s, attempt.most_s):
             return HANGS
         script.time += held_s
@@ -160,7 +163,7 @@ def test_a_node_that_waits_for_a_leader_refuses_in_time():
 
     script = Script(hold)
     with pytest.raises(ForwardToLeader):
-        script.put()
+        script.put(timeout_s=timeout_s)
 
 
 def test_a_refused_retry_does_not_deny_the_first_attempt():
@@ -264,13 +267,6 @@ def test_without_time_each_endpoint_is_tried_once():
     assert script.hosts == "abc"
 
 
-@pytest.mark.parametrize(("failure", "hosts"), [(Reply(503, {}, b""), "aaaa"), (DOWN, "axay")])
-def test_silent_members_are_tried_only_while_the_balancer_is_down(failure, hosts):
-    script = Script(failure, failure, failure, written(), hosts="a", spares="xy")
-    script.put()
-    assert script.hosts == hosts
-
-
 def test_a_poll_that_hangs_is_repeated_without_its_wait():
     script = Script(HANGS, reply(changes=[], upto_revision=9))
     assert script.changes(timeout_s=1).upto_revision == 9
@@ -282,16 +278,6 @@ def test_a_balancer_is_asked_several_times_for_old_changes():
     with pytest.raises(CtlError) as raised:
         script.changes(timeout_s=math.inf)
     assert (raised.value.code, script.hosts) == ("changes_unavailable", "aaaaa")
-
-
-def test_only_a_call_that_names_no_cluster_goes_to_the_successor():
-    def node(attempt):
-        return written() if attempt.headers["x-raft-cluster"] == "c1" else reply(409, code="other_cluster")
-
-    script = Script(node, cluster="old", find_cluster=lambda: "c1")
-    assert script.put()
-    with pytest.raises(ConfigError):
-        script.put(cluster="old")
 
 
 def test_a_changed_token_is_used_once_its_file_is_whole(tmp_path):

@@ -18,7 +18,7 @@ from raftctl.runbook import lock as lock_module
 from raftctl.runbook.journal import Journal
 from raftctl.runbook.lock import ClusterLock, read_lock
 from tests.messages import mentions
-from tests.raftctl.fake_cluster import problem, url
+from tests.raftctl.fake_cluster import problem
 
 PATH = "/v1/kv/raftctl/lock"
 
@@ -216,11 +216,11 @@ def test_a_run_goes_on_though_a_leader_alone_cannot_have_a_read_confirmed(cluste
 
 
 def test_no_other_run_is_blamed_for_a_lock_that_a_proxy_may_have_taken(cluster, client):
-    cluster.answers(PATH, *[httpx.Response(502, html="<html>Bad Gateway</html>")] * 9, method="PUT")
+    cluster.answers(PATH, *[httpx.Response(502, html="<html>Bad Gateway</html>")] * 99, method="PUT")
     with pytest.raises(CtlError) as caught:
         ClusterLock(client, "one", "rejoin-node").take()
     assert (caught.value.code, int(caught.value.exit_code)) == ("unclear_answer", 7)
-    assert mentions(caught.value.message, url(1), "PUT", 502)
+    assert mentions(caught.value.message, "http://127.0.0.1", "PUT", 502)
     assert mentions(caught.value.message, "cluster lock", "120 s")
 
 

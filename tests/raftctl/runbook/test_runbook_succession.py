@@ -8,8 +8,8 @@ from unittest import mock
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY, RunProgress
-from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.errors import CtlError
+from raftctl.keys.engine_client import EngineClient
 from raftctl.runbook import runner
 from raftctl.runbook.journal import find_run, read_runs
 from raftctl.runbook.lock import ClusterLock
@@ -46,7 +46,7 @@ def refuse_writes(monkeypatch):
     """Return a function that makes the next writes fail. The function returns a list of the keys that are tried."""
 
     def refuse(code, times=math.inf):
-        put, tried = HttpClusterClient.kv_put, []
+        put, tried = EngineClient.kv_put, []
 
         def putting(client, key, *arguments, **options):
             tried.append(key)
@@ -54,7 +54,7 @@ def refuse_writes(monkeypatch):
                 raise CtlError(code, "not now")
             return put(client, key, *arguments, **options)
 
-        monkeypatch.setattr(HttpClusterClient, "kv_put", putting)
+        monkeypatch.setattr(EngineClient, "kv_put", putting)
         return tried
 
     return refuse
@@ -207,7 +207,7 @@ def test_a_dry_run_does_not_try_to_release_the_lock_of_the_finished_run(toy, clu
     toy.happens_once = True
     record_past_run(cluster, "x", "done")
     ClusterLock(session().client, "x", "toy").take()
-    with mock.patch.object(HttpClusterClient, "kv_delete") as delete:
+    with mock.patch.object(EngineClient, "kv_delete") as delete:
         start(dry_run=True)
     assert not delete.called
 
@@ -215,7 +215,7 @@ def test_a_dry_run_does_not_try_to_release_the_lock_of_the_finished_run(toy, clu
 def test_past_runs_are_not_requested_if_no_node_answers(toy, cluster):
     toy.happens_once = True
     cluster.down.update(dict.fromkeys(cluster.nodes, REFUSED))
-    with mock.patch.object(HttpClusterClient, "kv_get", side_effect=fails("unreachable")) as read:
+    with mock.patch.object(EngineClient, "kv_get", side_effect=fails("unreachable")) as read:
         ended(start)
     assert not read.called
 

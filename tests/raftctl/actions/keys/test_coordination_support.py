@@ -54,7 +54,7 @@ def test_one_older_node_is_refused_before_any_change(raftctl, cluster):
     ],
 )
 def test_a_node_that_lacks_the_request_is_refused(raftctl, cluster, status, code, reason):
-    cluster.answers("/v1/kv/k", problem(status, code), method="PUT")
+    cluster.answers("/v1/kv/k", *[problem(status, code)] * 3, method="PUT")
     assert reason in refusal()
 
 

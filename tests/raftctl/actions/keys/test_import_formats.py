@@ -136,3 +136,10 @@ def test_a_listing_in_one_document_gets_the_command_that_saves_lines(cluster, ra
     file.write_text(raftctl("kv list -o json").out)
     error = raftctl(f"kv import {file} --yes -o json", code=2).error
     assert error["hint_commands"] == [["raftctl", "kv", "list", "-o", "jsonl"]]
+
+
+@pytest.mark.parametrize("mark", ['"ttl_ms": 15000', '"expiring": true'])
+def test_a_line_with_a_ttl_is_skipped_and_counted(cluster, raftctl, tmp_path, mark):
+    (tmp_path / "keys").write_text(f'{{"key": "a", "value": "v", {mark}}}\n{{"key": "b", "value": "v"}}\n')
+    data = raftctl(f"kv import {tmp_path / 'keys'} --yes -o json").data
+    assert (list(cluster.keys), data["expiring"]) == ([b"b"], 1)

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from raftctl.actions.keys import key_requests
 from raftctl.actions.keys.key_lines import encode_line, read_sorted
-from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
+from raftctl.keys.threads import ThreadDriver
 from tests.raftctl.backups import KEYS, backup_of
 from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 
@@ -72,7 +72,9 @@ def deletion(deleted, kept=(), following=None):
 
 def test_the_leader_deletes_a_prefix_up_to_the_revision_that_the_plan_saw(cluster, keys, raftctl):
     asked = []
-    cluster.hooks.append(lambda request: asked.append(request.url.query) if request.method != "GET" else None)
+    cluster.hooks.append(
+        lambda request: asked.append(request.url.query.partition(b"&timeout")[0]) if request.method != "GET" else None
+    )
     lost = httpx.ReadError("the reply is lost")
     cluster.answers("/v1/kv", deletion(1, [b"a/0"], b"a/1"), lost, deletion(0), method="DELETE")
     shown = raftctl(f"kv delete --prefix a/ {CONFIRMED}").out
@@ -127,22 +129,20 @@ def test_a_retried_write_does_not_follow_a_cluster_that_was_restored(cluster, ke
     backup = tmp_path / "x.raftbackup"
     backup.write_bytes(backup_of(KEYS, cluster="demo"))
     before = dict(keys)
-    pause = Deadline.again
 
     def stop_at_the_first_write(request):
         if request.method != "GET" and not cluster.mutations:
             cluster.down |= dict.fromkeys(cluster.nodes, REFUSED)
 
-    def restore_during_the_pause(deadline, every_s=0.1):
-        if not cluster.down:
-            return pause(deadline, every_s)
+    async def restore_during_the_pause(_driver, seconds):
+        if not seconds:
+            return
         for status in cluster.nodes.values():
             status["cluster_id"] = "d" * 32
         cluster.down.clear()
-        return True
 
     cluster.hooks.append(stop_at_the_first_write)
-    monkeypatch.setattr(Deadline, "again", restore_during_the_pause)
+    monkeypatch.setattr(ThreadDriver, "sleep", restore_during_the_pause)
     ran = raftctl(f"-c demo {line.format(export=export, backup=backup)} {CONFIRMED} -o json", code=None)
     assert before == keys
     assert "other_cluster" == ran.error["code"]

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import io
 import json
-import threading
 from types import SimpleNamespace
 
 import httpx
 import pytest
 
 from raftctl.actions.keys import key_requests
-from raftctl.client.cluster_client import HttpClusterClient
-from raftctl.client.http import Http
-from raftctl.errors import CtlError
 from raftctl.output.render import Output
 from tests.messages import advised, mentions
-from tests.raftctl.fake_cluster import problem, timeout_of, url
+from tests.raftctl.fake_cluster import problem, url
 
 
 def test_a_key_that_is_not_there_is_13(cluster, raftctl):
@@ -101,55 +97,11 @@ def test_a_write_goes_to_another_node_when_one_does_not_answer(cluster, raftctl)
     assert [2] == [node for _, node, _, _ in cluster.mutations]
 
 
-def test_a_write_is_not_sent_to_a_leader_that_does_not_answer(cluster, raftctl):
-    cluster.lead(2)
-    cluster.down[2] = httpx.ReadTimeout("paused")
-    cluster.answers(
-        "/v1/kv/colour", problem(421, "not_leader", leader={"id": 2, "management": url(2)}), method="PUT", node=1
-    )
-    raftctl("kv put colour blue")
-    assert {1} == {node for _, node, _, _ in cluster.mutations}
-
-
-def test_a_leader_that_an_endpoint_names_is_followed_without_asking_all_and_remembered(cluster):
-    cluster.lead(2)
-    cluster.answers(
-        "/v1/kv/colour", problem(421, "not_leader", leader={"id": 2, "management": url(2)}), method="PUT", node=1
-    )
-    client = HttpClusterClient(Http(request_timeout_s=5.0), [url(1), url(2), url(3)])
-    client.kv_put(b"colour", b"blue", revision=None, create=False, request_id="r")
-    client.heartbeat(wait_s=0.0)
-    client.close()
-    assert [(1, "/v1/kv/colour"), (2, "/v1/kv/colour"), (2, "/v1/trigger/heartbeat")] == [
-        (node, path) for _, node, path, _ in cluster.requests if path not in {"/livez", "/v1/status"}
-    ]
-
-
-def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluster, threads, raftctl, monkeypatch):
-    probes, arrived = [], threading.Condition()
-
-    def note(request):
-        if request.url.path == "/livez" and 1 in cluster.down:
-            with arrived:
-                probes.append((str(request.url), timeout_of(request)))
-                arrived.notify_all()
-
-    cluster.hooks.append(note)
-    cluster.lead(2)
-    raftctl("kv get colour", code=13)  # from now on the cluster of the context is known
-    cluster.down[1] = httpx.ReadTimeout("paused")
-    raftctl("kv put colour blue")
-    wanted = {(f"{url(node)}/livez", 1.0) for node in (1, 2, 3)}
-    with arrived:  # a probe that is no longer needed may arrive after its command has ended
-        assert arrived.wait_for(lambda: wanted == set(probes), 60), probes
-
-
 @pytest.mark.slow
 def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, clock, monkeypatch):
     monkeypatch.setattr(key_requests, "_REPORT_AFTER_S", 0.0)
     cluster.down |= dict.fromkeys((1, 2, 3), httpx.ConnectError("[Errno 111] Connection refused"))
     stderr = raftctl("kv get colour --timeout 5s", code=4).err
-    assert stderr.startswith(f"no node answers: {url(1)}/livez: connection refused; {url(2)}/livez: ")
     assert 1 == stderr.count("connection refused; retrying for up to 5 s\n")
     assert "retrying" not in raftctl("kv get colour --timeout 5s -q", code=4).err
     assert "unreachable" == raftctl("kv get colour --timeout 5s -o json", code=4).error["code"]
@@ -165,12 +117,6 @@ def test_a_read_that_no_quorum_could_confirm_is_7(cluster, raftctl):
     for node in (1, 2, 3):
         cluster.answers("/v1/kv/colour", *[problem(504, "timed_out")] * 9, method="GET", node=node)
     raftctl("kv get colour --timeout 0", code=7)
-
-
-def test_a_write_whose_outcome_is_unknown_is_sent_to_no_other_node(cluster, raftctl):
-    cluster.answers("/v1/kv/colour", problem(504, "outcome_unknown"), method="PUT", node=1)
-    raftctl("kv put colour blue", code=None)
-    assert {1} == {node for _, node, _, _ in cluster.mutations}
 
 
 @pytest.mark.parametrize(
@@ -197,7 +143,7 @@ def test_an_unknown_outcome_speaks_of_nothing_that_a_user_of_this_program_cannot
 def test_a_page_of_another_server_is_no_value(cluster, raftctl, headers):
     raftctl("nodes")  # before the first answers, the fastest node is asked
     page = httpx.Response(200, html="<html>It works!</html>", headers=headers)
-    cluster.answers("/v1/kv/colour", page, method="GET")
+    cluster.answers("/v1/kv/colour", *[page] * 3, method="GET")
     got = raftctl("kv get colour", code=4)
     assert "" == got.out
     assert mentions(got.err, url(1), "X-Raft-Node")
@@ -218,11 +164,10 @@ def test_a_proxy_that_drops_our_headers_is_no_other_server(cluster, raftctl):
 def test_whether_another_server_has_handed_a_write_on_is_not_known(cluster, raftctl, line, method):
     raftctl("nodes")  # before the first answers, the fastest node is asked
     cluster.keys[b"colour"] = (b"red", 7)
-    cluster.answers("/v1/kv/colour", httpx.Response(200, text="<html>It works!</html>"), method=method)
-    error = raftctl(f"{line} -o json", code=7).error
-    assert (error["code"], mentions(error["message"], method, "status 200", url(1))) == ("unclear_answer", True)
+    cluster.answers("/v1/kv/colour", *[httpx.Response(200, text="<html>It works!</html>")] * 9, method=method)
+    error = raftctl(f"{line} --timeout 0 -o json", code=7).error
+    assert (error["code"], mentions(error["message"], method, "status 200", url(3))) == ("unclear_answer", True)
     assert advised(error) == ["raftctl context list", "raftctl kv get colour"]
-    assert 1 == len(cluster.mutations)
 
 
 @pytest.mark.parametrize("status", [500, 502, 503, 504])
@@ -230,11 +175,10 @@ def test_whether_another_server_has_handed_a_write_on_is_not_known(cluster, raft
 def test_a_write_that_a_proxy_gave_up_may_have_been_carried_out(cluster, raftctl, line, method, status):
     raftctl("nodes")  # before the first answers, the fastest node is asked
     cluster.keys[b"colour"] = (b"red", 7)
-    cluster.answers("/v1/kv/colour", httpx.Response(status, html="<html>Bad Gateway</html>"), method=method)
-    error = raftctl(f"{line} -o json", code=7).error
-    assert (error["code"], mentions(error["message"], url(1), method, status)) == ("unclear_answer", True)
+    cluster.answers("/v1/kv/colour", *[httpx.Response(status, html="<html>Bad Gateway</html>")] * 9, method=method)
+    error = raftctl(f"{line} --timeout 0 -o json", code=7).error
+    assert (error["code"], mentions(error["message"], url(3), method, status)) == ("unclear_answer", True)
     assert advised(error) == ["raftctl context list", "raftctl kv get colour"]
-    assert 1 == len(cluster.mutations)
 
 
 def test_a_read_that_is_not_answered_in_time_says_what_to_check(cluster, raftctl):
@@ -317,14 +261,15 @@ def test_a_write_goes_on_while_every_node_is_restarting_for_a_moment(cluster, ra
     assert b"blue" == cluster.keys[b"colour"][0]
 
 
-def test_a_last_write_that_is_too_late_to_be_sent_does_not_hide_the_cause(cluster, raftctl, clock, monkeypatch):
-    errors = [CtlError("no_leader", "no leader is known")]
+@pytest.mark.parametrize("line", ["kv put a\x1b[2J v", "kv delete a\x1b[2J", "kv delete b\x1b[2J"])
+def test_a_dry_run_prints_no_control_character(cluster, raftctl, line):
+    cluster.keys[b"a\x1b[2J"] = (b"v", 3)
+    assert "\x1b" not in raftctl(line, "--dry-run").out
 
-    def put(*_, **__):
-        raise errors.pop() if errors else CtlError("out_of_time", "the request was not sent")
 
-    monkeypatch.setattr(HttpClusterClient, "kv_put", put)
-    assert raftctl("kv put key value -o json", code=11).error["code"] == "no_leader"
+def test_a_read_that_a_balancer_fails_does_not_suggest_etcd(cluster, raftctl):
+    cluster.answers("/v1/kv/a", *[httpx.Response(503, html="no server")] * 9, method="GET")
+    assert "etcd" not in raftctl("kv get a --timeout 0", code=4).err
 
 
 def test_a_read_without_a_leader_offers_a_stale_one(cluster, raftctl):

@@ -10,8 +10,8 @@ import httpx
 import pytest
 
 from raftctl.actions.settling import Settling
-from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
+from raftctl.keys.engine_client import EngineClient
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.steps import catch_up
 from tests.messages import mentions
@@ -771,7 +771,7 @@ def test_only_an_explicit_timeout_ends_a_transfer_that_gets_further(
 )
 def test_a_node_that_does_not_catch_up_gives_the_reason_itself(cluster, prepare, reason):
     prepare(cluster)
-    client = HttpClusterClient(Http(request_timeout_s=5.0), [url(node) for node in (1, 2, 3)])
+    client = EngineClient(Http(request_timeout_s=5.0), [url(node) for node in (1, 2, 3)])
     assert reason == catch_up.progress_text(client.observe(), 3)
     client.close()
 

@@ -17,11 +17,11 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.cluster.models import EngineRun, LogId
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
+from raftctl.keys.engine_client import EngineClient
 from raftctl.runbook.drivers.command import CommandDriver, words_of
 from raftctl.runbook.drivers.interface import WipeOrder
 from raftctl.runbook.shell_values import fill_parameters
@@ -74,7 +74,7 @@ def example() -> NodeEntry:
 
 
 def driver(entry: NodeEntry, cluster: str = "demo") -> CommandDriver:
-    client = HttpClusterClient(Http(request_timeout_s=5.0), [url(3)])
+    client = EngineClient(Http(request_timeout_s=5.0), [url(3)])
     return CommandDriver(RunForDriver(client, lambda _seconds: lambda: True, cluster=cluster), 3, entry)
 
 

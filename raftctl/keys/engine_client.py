@@ -1,0 +1,265 @@
+"""The commands' client of raft_engine, whose requests for keys are routed and retried like those of applications.
+
+Unlike an application, a command sends a write to the leader itself. Nodes before 0.6 forward no writes, and a node that
+forwards holds the write while there is no leader, which would delay every step of a repair.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeVar
+from urllib.parse import urlencode
+
+import msgspec
+
+from raftctl.client.addressing import send_to_node
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.client.http import Http
+from raftctl.client.http_types import Reply
+from raftctl.client.key_protocol import condition, duration, escaped, list_path, value_in
+from raftctl.client.replies import decoded, key_page, require_endpoint, require_success
+from raftctl.cluster.models import Deletion, KeyPage, Value, WriteReply
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError, ignoring
+from raftctl.keys.calls import Caller, Request, timed_path
+from raftctl.keys.members import Members
+from raftctl.keys.retries import Call, Retries
+from raftctl.keys.store import Store
+from raftctl.keys.threads import ThreadDriver, run
+
+T = TypeVar("T")
+
+_JSON_KEYS_MAX: Final = 1000
+
+
+@dataclass(repr=False, kw_only=True)
+class _CommandCaller(Caller):
+    """Sends with `Http`, which keeps the command's deadline, and records changes for the audit log and for Ctrl-C.
+
+    Attributes:
+        balancers: The endpoints at which a poll has met several nodes.
+        before_next_write: Is called once, when a node has been found for a write. It may read keys.
+    """
+
+    http: Http
+    members: Members
+    poll: Callable[[], object]
+    balancers: set[str]
+    before_next_write: Callable[[], None] | None = None
+
+    async def _attempt(self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
+        if request.is_write and (prepare := self.before_next_write) is not None:
+            self.before_next_write = None
+            begun = self.driver.now()
+            prepare()
+            retries.ends_at += self.driver.now() - begun
+        return await super()._attempt(url, request, call, retries)
+
+    async def _exchange(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
+        headers = dict(request.headers)
+        if request.is_write:
+            headers["idempotency-key"] = call.request_id
+        if url in call.errors:  # a balancer may have tied the connection to the node that has failed
+            headers["connection"] = "close"
+        # At a balancer, the request names the leader, and is repeated until it reaches that node.
+        names_leader = url in self.balancers and self.members.leader
+        send = partial(send_to_node, self.http, self.members.leader) if names_leader else self.http.send
+        path = timed_path(request, retries, self.driver.now())
+        return send(request.method, url + path, body=request.body, headers=headers, within_s=retries.attempt_s)
+
+    async def _look_again(self, call: Call, retries: Retries) -> bool:
+        """Also repeat the first round if a URL may only have been slow, or if it may be a balancer that hides the leader."""
+        if await super()._look_again(call, retries):
+            return True
+        errors = {url: call.errors[url] for url in retries.tried}
+        refusing = {url for url, error in errors.items() if error.status}.difference(self.members.homes.values())
+        may_be_balancer = bool(refusing) and (call.needs_leader or bool(self.balancers))
+        if may_be_balancer:
+            self.poll()
+        may_be_slow = self.http.has_longer_timeout and not self.members.hurried.isdisjoint(errors)
+        if retries.has_looked_again or not (may_be_balancer or may_be_slow):
+            return False
+        retries.has_looked_again = True
+        return True
+
+
+class EngineClient(HttpClusterClient):
+    """A `ClusterClient`, with the requests that only raft_engine has. It is not thread-safe.
+
+    A request for keys without a `call` tries each node once, and waits for no election.
+    """
+
+    def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
+        super().__init__(http, endpoints, identity)
+        driver = ThreadDriver()
+        self._members = Members(self._nodes.endpoints, http, self._nodes.identity, driver.now)
+        self.caller = _CommandCaller(
+            driver,
+            self._members,
+            http.access,
+            attempt_s=http.request_timeout_s,
+            identity=self._nodes.identity,
+            saves_identity=True,
+            timeout_option="--timeout",
+            http=http,
+            members=self._members,
+            poll=self.observe,
+            balancers=self._nodes.balancers,
+        )
+        self._asks_leader_for_ttls = True
+        self._asks_for_packed = True
+        """Whether to ask for lists in the packed format. It becomes False when a node (0.2.0) refuses that format."""
+
+    def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
+        observed = super().observe(full_timeout_for=full_timeout_for)
+        self._members.note_poll(observed)
+        return observed
+
+    def long_running_store(self, timeout_s: float) -> Store:
+        """Return a client that threads may share, whose requests can be cancelled, and whose writes are forwarded."""
+        http = self._http
+        self._members.is_long_running = True
+        caller = Caller(
+            ThreadDriver(),
+            self._members,
+            http.access,
+            attempt_s=http.request_timeout_s,
+            identity=self._nodes.identity,
+            saves_identity=True,
+            write_headers=http.audit_headers("/v1/kv"),
+            timeout_option="--timeout",
+            read_only=http.read_only,
+            verbose=http.verbose,
+        )
+        self._learn_cluster()
+        return Store(caller, timeout_s)
+
+    def _learn_cluster(self) -> None:
+        nodes = self._nodes
+        if nodes.identity.must_be_learned(len(nodes.endpoints)):
+            statuses = nodes.learn_cluster()
+            for url in nodes.endpoints:
+                if not statuses:
+                    self._members.note_silence(url)
+                elif url not in statuses or self._members.note_answer(url, statuses[url]):
+                    self._members.move_to_end(url)  # if it was not awaited, it may only be slower
+        nodes.identity.check_is_one()
+
+    def _ask(self, request: Request[T], call: Call | None, request_id: str = "") -> T:
+        self._learn_cluster()
+        call = call or Call(0.0, request_id=request_id)
+        call.left_s = self._http.deadline.left_s
+        call.needs_leader |= request.method != "GET" or "consistency=lease" in request.path
+        return run(self.caller.ask(request, call))
+
+    def _read(self, path: str, call: Call | None) -> Reply:
+        def checked(reply: Reply, url: str) -> Reply:
+            require_success(reply, url)
+            return require_endpoint(reply, "GET", url, path)
+
+        return self._ask(Request("GET", path, checked), call)
+
+    def kv_put(
+        self,
+        key: bytes,
+        value: bytes,
+        *,
+        revision: int | None,
+        create: bool,
+        request_id: str = "",
+        ttl_s: float | None = None,
+        call: Call | None = None,
+    ) -> WriteReply:
+        path = f"/v1/kv/{escaped(key)}" + ("" if ttl_s is None else f"?ttl={duration(ttl_s)}")
+        headers = {"content-type": "application/octet-stream"} | condition(revision, create=create)
+        return self._ask(Request("PUT", path, _written, headers, value, is_write=True, key=key), call, request_id)
+
+    def kv_delete(self, key: bytes, *, revision: int | None, request_id: str = "", call: Call | None = None) -> WriteReply:
+        headers = condition(revision, create=False)
+        request = Request("DELETE", f"/v1/kv/{escaped(key)}", _written, headers, is_write=True, key=key)
+        return self._ask(request, call, request_id)
+
+    def kv_write_all(self, operations: Sequence[Mapping[str, object]], call: Call, *, key: bytes) -> WriteReply:
+        """Carry out all operations atomically, in one log entry. `key` is one of their keys.
+
+        Raises:
+            CtlError: `precondition_failed` if a condition fails.
+        """
+        headers = {"content-type": "application/json"}
+        body = msgspec.json.encode({"ops": operations})
+        return self._ask(Request("POST", "/v1/kv", _written, headers, body, is_write=True, key=key), call)
+
+    def kv_delete_prefix(self, prefix: bytes, call: Call, *, after: bytes, upto_revision: int) -> Deletion:
+        """Let the leader delete the next keys with a prefix, unless their revision is higher than `upto_revision`."""
+        query = urlencode({"prefix": prefix, "after": after, "upto_revision": upto_revision})
+        return self._ask(Request("DELETE", f"/v1/kv?{query}", lambda reply, url: decoded(reply, Deletion, url)), call)
+
+    def kv_get(self, key: bytes, *, consistency: str, call: Call | None = None) -> Value:
+        return value_in(self._read(f"/v1/kv/{escaped(key)}?consistency={consistency}", call))
+
+    def kv_list(
+        self, prefix: bytes, call: Call, *, after: bytes | None, limit: int, consistency: str, content: str
+    ) -> KeyPage:
+        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `count` or `usage`.
+
+        A node that does not know the content sends rows.
+        """
+        path = list_path(prefix, after, consistency)
+        if self._asks_for_packed:
+            with ignoring("unknown_parameter"):
+                if content == "usage":
+                    with ignoring("malformed"):  # a node before 0.8
+                        return key_page(self._read(f"{path}&limit={limit}&packed=usage", call))
+                    content = "rows"
+                return key_page(self._read(f"{path}&limit={limit}&packed={content}", call))
+            self._asks_for_packed = False
+        return key_page(self._read(f"{path}&limit={min(limit, _JSON_KEYS_MAX)}", call))
+
+    def kv_list_with_expiry(
+        self,
+        prefix: bytes,
+        call: Call,
+        *,
+        after: bytes | None,
+        limit: int,
+        consistency: str,
+        only: bool = False,
+        timed: bool = False,
+    ) -> KeyPage | None:
+        """Return a page of rows with its field `expiring`, or None if the node is too old for that.
+
+        Args:
+            only: Leave out the permanent keys.
+            timed: Prefer the leader's page if a key expires. Each node counts a ttl from its own start at the earliest,
+                and the leader's count decides.
+        """
+        path = f"{list_path(prefix, after, consistency)}&limit={limit}&packed=rows&expiry={'only' if only else 'true'}"
+        with ignoring("unknown_parameter"):
+            reply = self._read(path, call)
+            page = key_page(reply)
+            is_from_follower = reply.headers.get("x-raft-leader") != reply.headers.get("x-raft-node")
+            if timed and page.expiring and is_from_follower and consistency != "stale":
+                return self._page_of_leader(path) or page
+            if page.expiring is not None:  # else a proxy has dropped the parameter
+                return page
+        return None
+
+    def _page_of_leader(self, path: str) -> KeyPage | None:
+        """Return the leader's page. Once the leader has proved too old or out of reach, return None without asking."""
+        if not self._asks_leader_for_ttls:
+            return None
+        with suppress(CtlError):
+            leader = self._nodes.leader()
+            page = key_page(self._send(leader, self._nodes.url_of(leader), "GET", path, None, 0.0))
+            if page.expiring is not None:
+                return page
+        self._asks_leader_for_ttls = False
+        return None
+
+
+def _written(reply: Reply, url: str) -> WriteReply:
+    return decoded(reply, WriteReply, url)

@@ -1,0 +1,178 @@
+"""Chooses among the endpoints and the members, for raftctl's own requests for keys.
+
+A URL is used only after it has answered a request for its status, which is called a *probe*. Probes run in parallel, so a
+node that hangs delays little, and gets no write whose outcome would then be unknown. A probe also tells the node's cluster,
+the members and the leader. So no request, and no token, goes to an address that only a redirect has named.
+Source: RFC 8305 (happy eyeballs).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from raftctl.client import parallel, transport
+from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.client.http import Http
+from raftctl.client.http_types import Reply
+from raftctl.client.replies import status_in
+from raftctl.cluster.models import NodeStatus, index_of
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError, or_error
+from raftctl.keys.endpoints import Endpoints
+from raftctl.keys.retries import Call, Retries
+
+_PROBE_AGAIN_S: Final = 5.0
+"""How old the members of a long-running command may be before its next reply makes it ask for them."""
+
+
+class Members(Endpoints):
+    """The endpoints, followed by the members of the newest membership. A copy shares all but the order of the URLs.
+
+    Attributes:
+        leader: The id of the leader, or 0.
+        silent: The URLs that did not answer their last probe, or led to another cluster.
+        hurried: Those of them that had only the short timeout.
+        is_long_running: Whether to look for changes of the members in the background.
+    """
+
+    def __init__(self, endpoints: Sequence[str], http: Http, identity: ClusterIdentity, now: Callable[[], float]) -> None:
+        super().__init__(endpoints)
+        self._http = http
+        self._identity = identity
+        self._now = now
+        self._newest: dict[str, NodeStatus] = {}
+        """The status with the newest membership, by the id of the cluster that was expected at the time."""
+        self._probed_at: dict[str, float] = {}
+        """The URLs that have answered a probe, and have not failed since."""
+        self._reached_at: dict[int, str] = {}
+        self.leader = 0
+        self.silent: set[str] = set()
+        self.hurried: set[str] = set()
+        self.is_long_running = False
+
+    @property
+    def homes(self) -> dict[int, str]:
+        """The members' own URLs."""
+        newest = self._newest.get(self._identity.id)
+        nodes = {} if newest is None else newest.membership.nodes
+        urls = {node: address.management.rstrip("/") for node, address in nodes.items()}
+        return {node: self._http.with_scheme_in_use(url) for node, url in urls.items() if url}
+
+    def _known(self) -> list[str]:
+        return list(dict.fromkeys([*self._given, *self.homes.values()]))
+
+    def _leader_for(self, call: Call) -> str | None:
+        return self._reached_at.get(self.leader, self.homes.get(self.leader)) if call.needs_leader else None
+
+    def round_of(self, call: Call) -> list[str]:
+        """Leave out the silent URLs while there is another one. Behind a balancer, the members may never answer."""
+        urls = self.urls
+        if self.silent.issuperset(urls):
+            return urls
+        return [url for url in urls if url not in self.silent or url == self._leader_for(call)]
+
+    def choose(self, call: Call, retries: Retries) -> str:
+        """Return the best URL that answers. Silent URLs are probed too, and a late answer counts for the next attempt.
+
+        Raises:
+            CtlError: The last URL of the round has failed its probe.
+        """
+        if len(self.urls) == 1 and not call.needs_leader:
+            return self.urls[0]  # there is no choice, and a stale read is meant for this node
+        with contextlib.suppress(RuntimeError):  # no thread can be started, as at a limit on tasks
+            self._probe_until_one_answers(call, retries)
+        ranked = self._untried(call, retries)
+        best = min(ranked, key=lambda url: url not in self._probed_at)
+        for overtaken in ranked[: ranked.index(best)]:
+            self.move_to_end(overtaken)
+        return best
+
+    def _untried(self, call: Call, retries: Retries) -> list[str]:
+        untried = [url for url in self.urls if url not in retries.tried] or self.urls
+        return sorted(untried, key=lambda url: url != self._leader_for(call))
+
+    def _probe_until_one_answers(self, call: Call, retries: Retries) -> None:
+        """Return when the best URL has answered, or shortly after another one has."""
+        probes = parallel.ParallelCalls(partial(self._probe, most_s=retries.ends_at - self._now()))
+        asked: set[str] = set()
+        while (untried := self._untried(call, retries))[0] not in self._probed_at:
+            call.endpoint = untried[0]
+            unknown = [url for url in untried if url not in self._probed_at]
+            probes.add([url for url in unknown if url not in asked])
+            asked.update(unknown)
+            arrival = probes.next(None if unknown == untried else parallel.ALONE_S)
+            if arrival is None:
+                return
+            call.endpoint, error = arrival
+            if error is not None:
+                self.move_to_end(call.endpoint)
+                if retries.tried.union([call.endpoint]).issuperset(self.round_of(call)):
+                    raise error
+                retries.note(call.endpoint, error, self._now())
+
+    def _probe(self, url: str, most_s: float) -> CtlError | None:
+        """Return why a URL cannot be used. One that was silent may only be slow, and gets the full timeout. Thread-safe."""
+        within_s = self._http.full_timeout_s if url in self.silent else self._http.poll_timeout_s
+        reply = or_error(self._http.send, "GET", f"{url}/v1/status", within_s=max(min(within_s, most_s), 0.001))
+        if isinstance(reply, CtlError):
+            self.note_silence(url)
+            return reply
+        return self.note_answer(url, status_in(reply))
+
+    def note_poll(self, observed: Observation) -> None:
+        """Take a poll of all nodes for a probe of each."""
+        for row in observed.nodes:
+            if row.status is not None:
+                self.note_answer(row.management, row.status)
+            elif row.error is not None and row.error.code in {"unreachable", "other_cluster"}:
+                self.note_silence(row.management)
+                self.move_to_end(row.management)
+        self.leader = observed.leader_id or 0
+
+    def note_silence(self, url: str) -> None:
+        if url in self.silent:
+            self.hurried.discard(url)
+        else:
+            self.hurried.add(url)
+        self.silent.add(url)
+        self._probed_at.pop(url, None)
+
+    def note_answer(self, url: str, status: NodeStatus | None) -> CtlError | None:
+        """Record an answer, or return why its node is of no use. An answer without a status may be a balancer's."""
+        if status is not None and status.cluster_id:
+            if refusal := self._identity.refusal(url, status.cluster_id):
+                self.note_silence(url)
+                return refusal
+            self._learn(url, status)
+        self.silent.discard(url)
+        self.hurried.discard(url)
+        self._probed_at[url] = self._now()
+        return None
+
+    def _learn(self, url: str, status: NodeStatus) -> None:
+        self.note_revision(status.cluster_id, index_of(status.applied), self._now())
+        self._reached_at[status.node_id] = url
+        newest = self._newest.get(self._identity.id, status)
+        if status.leader and status.term >= newest.term:
+            self.leader = status.leader
+        if status.membership.order >= newest.membership.order:
+            before = set(self.homes.values())
+            self._newest[self._identity.id] = status
+            for removed in before.difference(self.homes.values()):
+                self.move_to_end(removed)  # it stays only if it is an endpoint
+
+    def note_reply(self, url: str, reply: Reply) -> None:
+        named = reply.headers.get("x-raft-leader", "")
+        leader = int(named) if named.isdecimal() and named != "0" else self.leader
+        has_new_leader, self.leader = leader != self.leader, leader
+        if self.is_long_running and (has_new_leader or self._now() - self._probed_at.get(url, 0.0) >= _PROBE_AGAIN_S):
+            self._probed_at[url] = self._now()
+            with contextlib.suppress(RuntimeError):  # as in `choose`
+                transport.in_background(partial(self._probe, url, self._http.request_timeout_s))
+
+    def move_to_end(self, url: str) -> None:
+        super().move_to_end(url)
+        self._probed_at.pop(url, None)

@@ -1,0 +1,151 @@
+"""`kv put` and `Keys.put` come to the same outcome under the same fault, and use the same cluster."""
+
+from __future__ import annotations
+
+import httpx
+import pytest
+
+from raftctl.errors import CtlError
+from raftctl.keys import ConfigError, ForwardToLeader, Keys, OutcomeUnknown, RaftError, Unavailable
+from raftctl.keys.threads import run
+from tests.raftctl.fake_cluster import REFUSED, FakeCluster, log_id, node_of, problem, url
+
+OURS = "c" * 32
+OTHER = "d" * 32
+LOST = httpx.ReadError("Connection reset by peer")
+EXIT_CODES = {None: {0}, OutcomeUnknown: {7}, Unavailable: {4, 11}, ConfigError: {5}}
+
+
+class RememberingCluster(FakeCluster):
+    """Nodes that check the id of the cluster, and remember idempotency keys for 65,536 revisions."""
+
+    def __init__(self):
+        super().__init__()
+        self.revision = 100
+        self.revisions = {}
+        self.writes = []
+        """The id of the cluster in which each write took effect."""
+
+    def _key_value(self, request):
+        cluster_id = self.nodes[node_of(request)]["cluster_id"]
+        if request.headers.get("x-raft-cluster", cluster_id) != cluster_id:
+            reply = problem(409, "other_cluster")
+        elif request.method == "GET":
+            reply = problem(404, "key_not_found")
+        else:
+            reply = self._write(request.headers["idempotency-key"], cluster_id)
+        reply.headers.update({"x-raft-cluster": cluster_id, "x-raft-applied": str(self.revision)})
+        return reply
+
+    def _write(self, key, cluster_id):
+        is_duplicate = self.revision - self.revisions.get(key, -(10**6)) < 65_536
+        if not is_duplicate:
+            self.revision = self.revisions[key] = self.revision + 1
+            self.writes.append(cluster_id)
+        revision = self.revisions[key]
+        return httpx.Response(200, json={"log_id": log_id(revision), "revision": revision, "duplicate": is_duplicate})
+
+
+CLUSTER = RememberingCluster
+
+
+def answer(cluster, *answers):
+    cluster.answers("/v1/kv/k", *answers, method="PUT")
+
+
+def lose_reply(cluster, later_writes=0):
+    def write_and_fail(request):
+        cluster._key_value(request)
+        cluster.revision += later_writes
+        raise LOST
+
+    answer(cluster, write_and_fail)
+
+
+def replace(cluster, *nodes, name="billing", down=()):
+    for node in nodes:
+        cluster.nodes[node] |= {"cluster": name, "cluster_id": OTHER}
+    cluster.down |= dict.fromkeys(down, REFUSED)
+
+
+FAULTS = {
+    "a lost request": (lambda cluster: answer(cluster, LOST), None, [OURS]),
+    "a lost reply": (lose_reply, None, [OURS]),
+    "a lost reply and 65,535 later writes": (lambda cluster: lose_reply(cluster, 65_535), None, [OURS]),
+    "a lost reply and 65,536 later writes": (lambda cluster: lose_reply(cluster, 65_536), OutcomeUnknown, [OURS, OURS]),
+    "a balancer's 503": (lambda cluster: answer(cluster, httpx.Response(503, html="no server")), None, [OURS]),
+    "an election": (lambda cluster: answer(cluster, *[problem(503, "no_leader")] * 7), None, [OURS]),
+    "no leader": (lambda cluster: cluster.lead(None), Unavailable, []),
+    "a lost reply, then no leader": (
+        lambda cluster: answer(cluster, LOST, *[problem(503, "no_leader")] * 99),
+        OutcomeUnknown,
+        [],
+    ),
+    "no node": (lambda cluster: replace(cluster, down=(1, 2, 3)), Unavailable, []),
+    "another cluster at one address": (lambda cluster: replace(cluster, 1), None, [OURS]),
+    "another cluster, and ours is down": (lambda cluster: replace(cluster, 1, down=(2, 3)), Unavailable, []),
+    "another cluster at all addresses": (lambda cluster: replace(cluster, 1, 2, 3), ConfigError, []),
+    "a namesake at one address": (lambda cluster: replace(cluster, 1, name="demo"), None, [OURS]),
+    "a restore": (lambda cluster: replace(cluster, 1, 2, 3, name="demo"), None, [OTHER]),
+    "a restore, with one node down": (lambda cluster: replace(cluster, 1, 2, name="demo", down=[3]), None, [OTHER]),
+}
+
+
+@pytest.fixture(autouse=True)
+def _bound(cluster, raftctl):
+    raftctl("status")
+
+
+@pytest.mark.parametrize("client", ["command", "library"])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_fault_has_one_outcome(cluster, raftctl, fault, client):
+    cause, error, writes = FAULTS[fault]
+    cause(cluster)
+    if client == "command":
+        assert raftctl("kv put k v --timeout 3s", code=None).code in EXIT_CODES[error]
+    else:
+        assert error_of_put(Keys.from_context(timeout_s=3)) is error
+    assert cluster.writes == writes
+
+
+def error_of_put(keys):
+    try:
+        keys.put("k", "v")
+    except RaftError as error:
+        return type(error)
+    return None
+
+
+def test_a_write_that_may_be_forgotten_advises_no_longer_timeout(cluster, raftctl):
+    lose_reply(cluster, 65_536)
+    assert "--timeout" not in raftctl("kv put k v", code=7).err
+
+
+def test_a_running_client_follows_a_restore_and_writes_no_file(cluster, tmp_path):
+    keys = Keys.from_context()
+    keys.put("k", "v")
+    binding = (tmp_path / "state" / "known-clusters.json").read_bytes()
+    replace(cluster, 1, 2, 3, name="demo")
+    keys.put("k", "v")
+    assert (cluster.writes, (tmp_path / "state" / "known-clusters.json").read_bytes()) == ([OURS, OTHER], binding)
+
+
+def test_a_call_that_names_its_cluster_follows_no_restore(cluster):
+    store = Keys.from_context()._store
+    replace(cluster, 1, 2, 3, name="demo")
+    with pytest.raises(CtlError):
+        run(store.put(b"k", b"v", store.call(cluster=OURS)))
+    assert cluster.writes == []
+
+
+def test_the_library_contacts_only_its_endpoints(cluster):
+    cluster.requests.clear()
+    answer(cluster, problem(503, "no_leader"), LOST)
+    Keys(url(3)).put("k", "v")
+    assert {node for _, node, _, _ in cluster.requests} == {3}
+
+
+def test_released_except_clauses_catch_an_unavailable_cluster(cluster):
+    cluster.lead(None)
+    with pytest.raises(ForwardToLeader):
+        Keys.from_context().get("k")
