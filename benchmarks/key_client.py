@@ -2,6 +2,8 @@
 
 One node answers, because more would add the same time to both sides and hide the client's cost. The two sides take
 turns with every request, so that both meet the same noise.
+
+A further row compares as many puts in one `asyncio.gather` with the same puts made 16 at a time.
 """
 
 from __future__ import annotations
@@ -20,6 +22,9 @@ from systems import NO_TLS, TLS_EVERYWHERE, Ours
 from raftctl.keys import AsyncKeys, Keys
 
 RATIO_MAX = 1.2
+GATHERED_RATIO_MAX = 1.3
+FEW = 16
+ROUNDS = 3
 VALUE = b"v" * 256
 WARM_UP = 100
 
@@ -28,16 +33,42 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--puts", type=int, default=2000, help="the number of puts of each side in each row")
     puts = parser.parse_args().puts
-    ratios = []
+    is_met = []
     for tls in (NO_TLS, TLS_EVERYWHERE):
         with Ours(nodes=1, tls=tls) as node:
             node.leader()
             for name, measure in (("threads", _blocking), ("asyncio", _awaited)):
                 ours_s, bare_s = asyncio.run(measure(node, puts))
-                ratios.append(ours_s / bare_s)
                 times = f"{ours_s * 1e6:,.0f} µs, and {bare_s * 1e6:,.0f} µs with bare httpx"
-                print(f"{name}, {node.scheme}: {times}: {ratios[-1]:.2f}, wanted ≤ {RATIO_MAX}")
-    sys.exit(max(ratios) > RATIO_MAX)
+                is_met.append(_report(f"{name}, {node.scheme}: {times}", ours_s / bare_s, RATIO_MAX))
+            all_s, few_s = asyncio.run(_gathered(node, puts))
+            times = f"{all_s:.2f} s, and {few_s:.2f} s with {FEW} at a time"
+            is_met.append(_report(f"{puts:,} gathered, {node.scheme}: {times}", all_s / few_s, GATHERED_RATIO_MAX))
+    sys.exit(not all(is_met))
+
+
+def _report(row: str, ratio: float, ratio_max: float) -> bool:
+    print(f"{row}: {ratio:.2f}, wanted ≤ {ratio_max}")
+    return ratio <= ratio_max
+
+
+async def _gathered(node: Ours, puts: int) -> list[float]:
+    """Return the median times of both sides. Each round begins without connections."""
+
+    async def time_s(at_once: int) -> float:
+        limit = asyncio.Semaphore(at_once)
+
+        async def put(number: int) -> None:
+            async with limit:
+                await keys.put(f"key/{number}", VALUE)
+
+        async with AsyncKeys(node.urls, ca_file=node.ca_file if node.context else None, timeout_s=600) as keys:
+            begun = time.perf_counter()
+            await asyncio.gather(*map(put, range(puts)))
+            return time.perf_counter() - begun
+
+    rounds = [(await time_s(puts), await time_s(FEW)) for _ in range(ROUNDS)]
+    return [statistics.median(side) for side in zip(*rounds, strict=True)]
 
 
 async def _blocking(node: Ours, puts: int) -> list[float]:

@@ -12,8 +12,10 @@ from raftctl.keys.base import BaseKeys
 from raftctl.keys.blocks import AsyncBlock, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Update
+from raftctl.keys.retries import Call
 from raftctl.keys.tasks import AsyncioDriver
-from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text
+from raftctl.keys.turns import in_turn, pages_in_turn
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds
 
 
 class AsyncKeys(BaseKeys):
@@ -34,6 +36,9 @@ class AsyncKeys(BaseKeys):
         """Close the idle connections of this event loop. This is optional, and a later call connects again."""
         self._store.driver.disconnect()
 
+    def _in_turn(self, timeout_s: float | None) -> AbstractAsyncContextManager[Call]:
+        return in_turn(self._store.driver, self._call(timeout_s))
+
     async def get(self, key: str | bytes, *, timeout_s: float | None = None) -> Item | None:
         """Return a key with its value and revision, or None if there is no such key. The read is linearizable.
 
@@ -43,7 +48,8 @@ class AsyncKeys(BaseKeys):
         """
         stored_key = as_bytes(key)
         with public_errors(is_read=True):
-            found = await self._store.get(stored_key, self._call(timeout_s))
+            async with self._in_turn(timeout_s) as call:
+                found = await self._store.get(stored_key, call)
         return None if found is None else Item(as_text(stored_key), found.value, found.revision)
 
     async def put(
@@ -61,7 +67,7 @@ class AsyncKeys(BaseKeys):
         Args:
             key: The key, of up to 1,024 bytes.
             value: The value, of up to 1 MiB.
-            if_revision: Write only if the key has this revision.
+            if_revision: Write only if the key has this revision. None means no condition; for a new key, pass `if_absent`.
             if_absent: Write only if the key does not exist.
             ttl_s: Delete the key after this time, from 1 s to 24 h. Without it, the key is permanent.
             timeout_s: Replaces the client's timeout.
@@ -73,18 +79,18 @@ class AsyncKeys(BaseKeys):
             PreconditionFailed: The condition does not hold, and nothing was written.
             OutcomeUnknown: The write may have taken effect.
         """
-        call = self._call(timeout_s)
         with public_errors():
-            return await self._store.put(
-                as_bytes(key), as_bytes(value), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
-            )
+            async with self._in_turn(timeout_s) as call:
+                return await self._store.put(
+                    as_bytes(key), as_bytes(value), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
+                )
 
     async def delete(self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None) -> None:
         """Delete a key. Without a condition, a key that does not exist is no error.
 
         Args:
             key: The key.
-            if_revision: Delete only if the key has this revision.
+            if_revision: Delete only if the key has this revision. None means no condition.
             timeout_s: Replaces the client's timeout.
 
         Raises:
@@ -92,7 +98,8 @@ class AsyncKeys(BaseKeys):
             OutcomeUnknown: The deletion may have taken effect.
         """
         with public_errors():
-            await self._store.delete(as_bytes(key), self._call(timeout_s), revision=if_revision)
+            async with self._in_turn(timeout_s) as call:
+                await self._store.delete(as_bytes(key), call, revision=if_revision)
 
     async def batch(self, operations: Iterable[Put | Delete | Check], *, timeout_s: float | None = None) -> int:
         """Carry out all operations or none.
@@ -108,8 +115,10 @@ class AsyncKeys(BaseKeys):
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
             OutcomeUnknown: The batch may have taken effect.
         """
+        operations = list(operations)  # before the turn, because a generator may make calls
         with public_errors():
-            return await self._store.batch(operations, self._call(timeout_s))
+            async with self._in_turn(timeout_s) as call:
+                return await self._store.batch(operations, call)
 
     def follow(self, prefix: str | bytes, *, outage_s: float = math.inf) -> AsyncIterator[Update]:
         """Return an iterator over the keys that begin with a prefix. It can go on after an error or a cancellation.
@@ -118,6 +127,7 @@ class AsyncKeys(BaseKeys):
             prefix: The beginning of the keys.
             outage_s: How long to look for a working node after the first update.
         """
+        check_seconds("outage_s", outage_s)
         return Follower(self._store, as_bytes(prefix), outage_s)
 
     def register(self, key: str | bytes, value: str | bytes, *, ttl_s: float = 15.0) -> AbstractAsyncContextManager[None]:
@@ -154,6 +164,6 @@ class AsyncKeys(BaseKeys):
             timeout_s: Replaces the client's timeout, which applies to each page.
         """
         with public_errors(is_read=True):
-            async for page in self._store.pages(as_bytes(prefix), self._call(timeout_s)):
+            async for page in pages_in_turn(self._store, as_bytes(prefix), self._call(timeout_s)):
                 for key, value, revision in page.rows:
                     yield Item(as_text(key), value, revision)

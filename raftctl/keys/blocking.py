@@ -12,8 +12,10 @@ from raftctl.keys.base import BaseKeys
 from raftctl.keys.blocks import AsyncBlock, Lock, locked, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Updates
+from raftctl.keys.retries import Call
 from raftctl.keys.threads import ThreadDriver, entered, iterate, run
-from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text
+from raftctl.keys.turns import in_turn, pages_in_turn
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds
 
 
 class Keys(BaseKeys):
@@ -49,6 +51,9 @@ class Keys(BaseKeys):
         """Close the idle connections. This is optional, and a later call connects again."""
         self._store.driver.disconnect()
 
+    def _in_turn(self, timeout_s: float | None) -> AbstractContextManager[Call]:
+        return entered(in_turn(self._store.driver, self._call(timeout_s)))
+
     def get(self, key: str | bytes, *, timeout_s: float | None = None) -> Item | None:
         """Return a key with its value and revision, or None if there is no such key. The read is linearizable.
 
@@ -57,8 +62,8 @@ class Keys(BaseKeys):
             timeout_s: Replaces the client's timeout.
         """
         stored_key = as_bytes(key)
-        with public_errors(is_read=True):
-            found = run(self._store.get(stored_key, self._call(timeout_s)))
+        with public_errors(is_read=True), self._in_turn(timeout_s) as call:
+            found = run(self._store.get(stored_key, call))
         return None if found is None else Item(as_text(stored_key), found.value, found.revision)
 
     def put(
@@ -76,7 +81,7 @@ class Keys(BaseKeys):
         Args:
             key: The key, of up to 1,024 bytes.
             value: The value, of up to 1 MiB.
-            if_revision: Write only if the key has this revision.
+            if_revision: Write only if the key has this revision. None means no condition; for a new key, pass `if_absent`.
             if_absent: Write only if the key does not exist.
             ttl_s: Delete the key after this time, from 1 s to 24 h. Without it, the key is permanent.
             timeout_s: Replaces the client's timeout.
@@ -88,8 +93,7 @@ class Keys(BaseKeys):
             PreconditionFailed: The condition does not hold, and nothing was written.
             OutcomeUnknown: The write may have taken effect.
         """
-        call = self._call(timeout_s)
-        with public_errors():
+        with public_errors(), self._in_turn(timeout_s) as call:
             return run(
                 self._store.put(as_bytes(key), as_bytes(value), call, revision=if_revision, create=if_absent, ttl_s=ttl_s)
             )
@@ -99,15 +103,15 @@ class Keys(BaseKeys):
 
         Args:
             key: The key.
-            if_revision: Delete only if the key has this revision.
+            if_revision: Delete only if the key has this revision. None means no condition.
             timeout_s: Replaces the client's timeout.
 
         Raises:
             PreconditionFailed: The condition does not hold, and nothing was deleted.
             OutcomeUnknown: The deletion may have taken effect.
         """
-        with public_errors():
-            run(self._store.delete(as_bytes(key), self._call(timeout_s), revision=if_revision))
+        with public_errors(), self._in_turn(timeout_s) as call:
+            run(self._store.delete(as_bytes(key), call, revision=if_revision))
 
     def batch(self, operations: Iterable[Put | Delete | Check], *, timeout_s: float | None = None) -> int:
         """Carry out all operations or none.
@@ -123,8 +127,9 @@ class Keys(BaseKeys):
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
             OutcomeUnknown: The batch may have taken effect.
         """
-        with public_errors():
-            return run(self._store.batch(operations, self._call(timeout_s)))
+        operations = list(operations)  # before the turn, because a generator may make calls
+        with public_errors(), self._in_turn(timeout_s) as call:
+            return run(self._store.batch(operations, call))
 
     def follow(self, prefix: str | bytes, *, outage_s: float = math.inf) -> Updates:
         """Return an iterator over the keys that begin with a prefix: at first as they are, and then after each change.
@@ -139,6 +144,7 @@ class Keys(BaseKeys):
             ForwardToLeader: A step has found no working node in that time.
             AccessDenied: The credential of a step was refused.
         """
+        check_seconds("outage_s", outage_s)
         return Updates(Follower(self._store, as_bytes(prefix), outage_s))
 
     def register(self, key: str | bytes, value: str | bytes, *, ttl_s: float = 15.0) -> AbstractContextManager[None]:
@@ -182,6 +188,6 @@ class Keys(BaseKeys):
             timeout_s: Replaces the client's timeout, which applies to each page.
         """
         with public_errors(is_read=True):
-            for page in iterate(self._store.pages(as_bytes(prefix), self._call(timeout_s))):
+            for page in iterate(pages_in_turn(self._store, as_bytes(prefix), self._call(timeout_s))):
                 for key, value, revision in page.rows:
                     yield Item(as_text(key), value, revision)

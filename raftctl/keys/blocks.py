@@ -45,6 +45,8 @@ class AsyncBlock(Generic[T]):
         self._was_entered = False
 
     async def __aenter__(self) -> T:
+        if self._was_entered:
+            raise RuntimeError(f"a block can be entered only once; call {self._call}() for each `with` statement")
         self._was_entered = True
         return await self._block.__aenter__()
 
@@ -85,7 +87,9 @@ class Lock(BaseLock):
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Return True as soon as the lock is lost or released, or False after `timeout_s`. Use it in place of a sleep."""
-        return run(self._lock.wait_lost(math.inf if timeout_s is None else timeout_s))
+        limit_s = math.inf if timeout_s is None else timeout_s
+        check_seconds("timeout_s", limit_s)
+        return run(self._lock.wait_lost(limit_s))
 
 
 @asynccontextmanager

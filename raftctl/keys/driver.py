@@ -59,6 +59,15 @@ class Task(Protocol):
         """Cancel the work, and wait until it can send nothing more."""
 
 
+class Queue(Protocol):
+    """The calls that run, and those that wait for their turn. An event stands for each."""
+
+    def join(self, turn: Event) -> None:
+        """Set the event as soon as it is the call's turn."""
+
+    def leave(self, turn: Event) -> None: ...
+
+
 class Driver(Protocol):
     """The clock, the connections and the concurrency of a client."""
 
@@ -68,6 +77,9 @@ class Driver(Protocol):
     async def sleep(self, seconds: float) -> None: ...
 
     def event(self) -> Event: ...
+
+    async def turns(self) -> Queue:
+        """Return the queue of the calls that share connections with the caller."""
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task: ...
 

@@ -12,6 +12,7 @@ import os
 import time
 from collections import deque
 from collections.abc import Coroutine
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ from raftctl.errors import CtlError
 from raftctl.keys.driver import Event, Task
 from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
+from raftctl.keys.turns import in_turn
 from raftctl.keys.values import as_text
 from raftctl.text import printable
 
@@ -91,12 +93,15 @@ class Lease:
         """Whether this is a copy in a forked child, which has no claim to the key."""
         return os.getpid() != self._pid
 
-    async def _write(self, timeout_s: float) -> Call:
+    async def _write(self, timeout_s: float, *, takes_turn: bool = False) -> Call:
         """Write the key, or repeat the write that has no verdict. `revision` stays None if another holder has the key."""
         call = self._writing = self._writing or Call(timeout_s, names_timeout=False)
         call.timeout_s = timeout_s
         try:
-            self.revision = await self._store.put(self._key, self._value, call, create=self._is_exclusive, ttl_s=self.ttl_s)
+            async with in_turn(self._driver, call) if takes_turn else nullcontext():
+                self.revision = await self._store.put(
+                    self._key, self._value, call, create=self._is_exclusive, ttl_s=self.ttl_s
+                )
         except CtlError as error:
             if error.code != "precondition_failed":
                 raise

@@ -14,6 +14,7 @@ from raftctl.client.http_types import Reply
 from raftctl.keys.awaited_connection import AwaitedConnection
 from raftctl.keys.connections import Exchange, IdleConnections
 from raftctl.keys.driver import Attempt, Event, Task
+from raftctl.keys.turns import Turns
 
 T = TypeVar("T")
 
@@ -47,6 +48,7 @@ class _Task(NamedTuple):
 class _OfLoop(NamedTuple):
     idle: IdleConnections[AwaitedConnection]
     keeper: object
+    turns: Turns
 
 
 async def _kept_connections() -> AsyncGenerator[IdleConnections[AwaitedConnection], None]:
@@ -73,6 +75,9 @@ class AsyncioDriver:
     def event(self) -> Event:
         return _Event()
 
+    async def turns(self) -> Turns:
+        return (await self._of_loop()).turns
+
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(asyncio.create_task(work, name=name))
 
@@ -86,7 +91,7 @@ class AsyncioDriver:
 
     async def send(self, attempt: Attempt) -> Reply:
         exchange = Exchange(attempt)
-        idle = await self._idle()
+        idle = (await self._of_loop()).idle
         connection = idle.take(exchange.route) or AwaitedConnection(exchange.route)
         try:
             reply = await connection.send(exchange)
@@ -96,7 +101,7 @@ class AsyncioDriver:
         idle.keep(exchange.route, connection)
         return reply
 
-    async def _idle(self) -> IdleConnections[AwaitedConnection]:
+    async def _of_loop(self) -> _OfLoop:
         loops = self._loops.get()
         loop = asyncio.get_running_loop()
         if loop not in loops:
@@ -104,8 +109,8 @@ class AsyncioDriver:
                 if other.is_closed():
                     loops.pop(other, None)
             keeper = _kept_connections()
-            loops[loop] = _OfLoop(await anext(keeper), keeper)
-        return loops[loop].idle
+            loops[loop] = _OfLoop(await anext(keeper), keeper, Turns())
+        return loops[loop]
 
     def disconnect(self, endpoint: str | None = None) -> None:
         if of_loop := self._loops.get().get(asyncio.get_running_loop()):

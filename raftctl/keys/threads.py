@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import math
 import signal
+import ssl
 import threading
 import time
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
+from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar, cast
 
@@ -16,6 +18,7 @@ from raft_engine.common.system.forks import PerProcess
 from raftctl.client.http_types import Reply
 from raftctl.keys.connections import Exchange, IdleConnections
 from raftctl.keys.driver import Attempt, Event, Task
+from raftctl.keys.turns import Turns
 
 T = TypeVar("T")
 
@@ -65,16 +68,14 @@ class Cancelled(BaseException):
     """Raised in a task that was cancelled, by each of its waits that is not shielded."""
 
 
-class _Current(threading.local):
-    task: _Task | None = None
-
-
-_current: Final = _Current()
+_current: Final[ContextVar[_Task | None]] = ContextVar("task", default=None)
+"""The task of this thread. All greenlets would share a `threading.local` that was made before gevent patched it."""
 
 
 def _interruptible(interrupt: Callable[[], None]) -> contextlib.AbstractContextManager[None]:
     """Return a block around a wait, which `interrupt` ends if this thread's task is cancelled."""
-    return contextlib.nullcontext() if _current.task is None else _current.task.waiting(interrupt)
+    task = _current.get()
+    return contextlib.nullcontext() if task is None else task.waiting(interrupt)
 
 
 class _Task:
@@ -82,17 +83,14 @@ class _Task:
         self._lock = threading.Lock()
         self._is_cancelled = False
         self._interrupt: Callable[[], None] | None = None
-        self._thread = threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
-        # The thread inherits the mask. A signal that it received would not wake the main thread.
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())  # only reads it, because Ctrl-C may surface in either call
-        try:
-            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-            self._thread.start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        self._thread = threading.Thread(target=self._run, args=(work, threading.get_native_id()), name=name, daemon=True)
+        self._thread.start()
 
-    def _run(self, work: Coroutine[Any, Any, None]) -> None:
-        _current.task = self
+    def _run(self, work: Coroutine[Any, Any, None], starter: int) -> None:
+        # A signal that this thread received would not wake the main thread. Under gevent, it is the starter's own thread.
+        if threading.get_native_id() != starter:
+            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        _current.set(self)
         with contextlib.suppress(Cancelled):
             run(work)
 
@@ -157,12 +155,13 @@ class ThreadDriver:
         self._connect = BlockingConnection
         self._idle = idle = PerProcess(IdleConnections[BlockingConnection])
         weakref.finalize(self, lambda: idle.get().close())
+        self._turns = PerProcess(Turns)
 
     def now(self) -> float:
         return time.monotonic()
 
     async def sleep(self, seconds: float) -> None:
-        if _current.task is None:
+        if _current.get() is None:
             time.sleep(max(seconds, 0.0))  # noqa: ASYNC251 (this driver blocks)
         else:
             await _Event().wait(seconds)
@@ -170,17 +169,22 @@ class ThreadDriver:
     def event(self) -> Event:
         return _Event()
 
+    async def turns(self) -> Turns:
+        return self._turns.get()
+
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(work, name)
 
     async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
-        task, _current.task = _current.task, None
+        before = _current.set(None)
         try:
             return await work
         finally:
-            _current.task = task
+            _current.reset(before)
 
     async def send(self, attempt: Attempt) -> Reply:
+        if attempt.tls is not None and attempt.tls.sslsocket_class is not ssl.SSLSocket:
+            attempt.tls.__class__ = ssl.SSLContext  # gevent has replaced both classes, and the old ones no longer work
         exchange = Exchange(attempt)
         idle = self._idle.get()
         connection = idle.take(exchange.route) or self._connect(exchange.route)

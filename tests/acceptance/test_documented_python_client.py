@@ -52,6 +52,12 @@ def test_the_reads_and_writes(shop):
     assert shop[1].read("shop/stock/pies") is None
 
 
+def test_concurrent_increments_of_a_new_key_all_count(shop):
+    use = "import concurrent.futures as f; print(*sorted(f.ThreadPoolExecutor(4).map(increment, ['shop/visits'] * 8)))"
+    command = [sys.executable, "-c", program("Increment a counter") + use]
+    assert b"1 2 3 4 5 6 7 8\n" == subprocess.check_output(command, env=shop.environment(), timeout=DEADLINE_S)
+
+
 @pytest.mark.parametrize("heading", ["A service with threads", "A service with asyncio"])
 def test_a_service_works_through_the_three_main_commands_and_a_lost_lock(shop, heading):
     def token() -> str:

@@ -9,6 +9,7 @@ import contextlib
 import json
 import math
 import os
+import signal
 import threading
 from unittest import mock
 
@@ -176,6 +177,7 @@ def test_a_wrong_time_sends_nothing(model, options):
         ("register", ["k", "v"], "ttl_s"),
         ("put", ["k", "v"], "ttl_s"),
         ("get", ["k"], "timeout_s"),
+        ("follow", ["k"], "outage_s"),
     ],
 )
 def test_a_time_with_a_unit_is_refused_by_name(model, call, arguments, name):
@@ -183,6 +185,34 @@ def test_a_time_with_a_unit_is_refused_by_name(model, call, arguments, name):
     with refused, getattr(Keys(URLS), call)(*arguments, **{name: "10s"}):
         pass
     assert model.sent == []
+
+
+def test_a_wait_for_the_loss_names_its_wrong_time():
+    with lock() as held, pytest.raises(TypeError, match="timeout_s"):
+        held.wait_lost("1s")
+
+
+def test_a_block_is_entered_only_once():
+    block = lock()
+    with block as held:
+        with pytest.raises(RuntimeError, match="only once"), block:
+            pass
+        assert held.is_held
+
+
+def test_signals_are_left_to_the_threads_of_the_program(model):
+    async def note_mask(_driver, attempt):
+        masks.append(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
+        return model.apply(attempt)
+
+    masks = []
+    model.faults = {"PATCH": [note_mask], "DELETE": [note_mask]}
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    with lock():
+        pass
+    of_renewal, of_caller = masks
+    assert {signal.SIGINT, signal.SIGTERM} <= of_renewal
+    assert of_caller == before
 
 
 def test_a_holder_follows_its_key(model):

@@ -1,0 +1,87 @@
+"""Limits the calls that a client makes at once, and thereby its connections. Further calls wait, in their order.
+
+Without a limit, each call opens a connection, and the handshakes of a burst delay each other until all time out. A call
+keeps its turn through its retries. Renewals, releases and polls take no turn, so no burst can cost a lock.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections import OrderedDict
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from typing import Final
+
+from raftctl.cluster.models import KeyPage
+from raftctl.errors import CtlError
+from raftctl.keys.driver import Driver, Event
+from raftctl.keys.retries import Call
+from raftctl.keys.store import Store
+
+CALLS_AT_ONCE: Final = 32
+_WAIT_SHARE: Final = 0.9
+"""The share of its time that a call may wait. A write that is sent later might end with an unknown outcome."""
+
+
+class Turns:
+    """The `Queue` of either driver. A semaphore of `threading` would let a busy thread overtake the waiting ones."""
+
+    def __init__(self) -> None:
+        self._running: set[Event] = set()
+        self._waiting: OrderedDict[Event, None] = OrderedDict()
+        self._lock = threading.RLock()  # a signal handler may make a call
+
+    def join(self, turn: Event) -> None:
+        with self._lock:
+            self._waiting[turn] = None
+            self._admit()
+
+    def leave(self, turn: Event) -> None:
+        with self._lock:
+            self._waiting.pop(turn, None)
+            self._running.discard(turn)
+            self._admit()
+
+    def _admit(self) -> None:
+        while self._waiting and len(self._running) < CALLS_AT_ONCE:
+            turn, _ = self._waiting.popitem(last=False)
+            self._running.add(turn)
+            turn.set()
+
+
+@asynccontextmanager
+async def in_turn(driver: Driver, call: Call) -> AsyncIterator[Call]:
+    """Wait for the turn of a call, which the block then makes in the rest of its time.
+
+    Raises:
+        CtlError: The turn has not come in time.
+    """
+    turns = await driver.turns()
+    turn = driver.event()
+    begun = driver.now()
+    limit_s = _WAIT_SHARE * call.timeout_s
+    try:
+        turns.join(turn)
+        if not turn.is_set():
+            has_turn = await turn.wait(limit_s)
+            waited_s = driver.now() - begun
+            if not has_turn or waited_s > limit_s:
+                message = f"the call was not sent: it waited {waited_s:.1f} s behind other calls of this client"
+                raise CtlError("unreachable", message, hint="check the nodes, make fewer calls at once, or raise timeout_s")
+            call.left_s = call.timeout_s - waited_s
+        yield call
+    finally:
+        turns.leave(turn)
+        call.left_s = math.inf  # the call may be used again
+
+
+async def pages_in_turn(store: Store, prefix: bytes, call: Call) -> AsyncGenerator[KeyPage, None]:
+    """Take a turn for each page of a list, and none in between, because the caller may make other calls there."""
+    async with aclosing(store.pages(prefix, call)) as pages:
+        while True:
+            async with in_turn(store.driver, call):
+                page = await anext(pages)
+            yield page
+            if page.next is None:
+                return
