@@ -32,6 +32,7 @@ from raft_engine.storage.backup_format import BackupChecksum, BackupDescription,
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import HeldSnapshot, HoldsSnapshots, SnapshotStorage, StateMachine
 from raft_engine.storage.snapshot_format import read_chunks
+from raft_engine.storage.stored_snapshot import StoredSnapshot
 from raft_engine.types.ids import PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
@@ -176,16 +177,6 @@ class _Label(NamedTuple):
     is_confirmed: bool
 
 
-class _UnheldSnapshot:
-    """A snapshot of a store that has no `hold` method. It is readable until the store replaces it."""
-
-    def __init__(self, snapshots: SnapshotStorage, meta: SnapshotMeta) -> None:
-        self.read: Callable[[int, int], bytes] = partial(snapshots.read_chunk, meta)
-
-    def close(self) -> None:
-        """Do nothing, as nothing is held."""
-
-
 @dataclass(eq=False, repr=False)
 class BackupMaker:
     """Creates the backups of one engine, and closes them when the engine stops.
@@ -324,7 +315,7 @@ class BackupMaker:
             if meta.is_point:
                 return self.hold_present()
             if not isinstance(self.snapshots, HoldsSnapshots):
-                return meta, _UnheldSnapshot(self.snapshots, meta)
+                return meta, StoredSnapshot(self.snapshots, meta)
             try:
                 return meta, self.snapshots.hold(meta)
             except StorageError:

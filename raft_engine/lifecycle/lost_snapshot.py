@@ -16,7 +16,7 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.snapshot_files import SnapshotFiles
 
 LOOK_S = 1.0
-PAUSE_MAX_S: Final = 60.0
+PAUSE_MAX_S: Final = 16.0
 """The pause doubles up to this limit while no snapshot can be built."""
 
 logger = logging.getLogger("raft_engine.node")

@@ -246,6 +246,7 @@ class Dispatcher:
         elif type(event) is LogIoFlushed:
             self._cache.flushed(event.io_id)
         elif type(event) is PeerLost:
+            self.shipments.end_pause(event.peer)
             self._notices.pop(event.peer, None)
             if event.peer in self._senders:
                 self._senders[event.peer].restart()

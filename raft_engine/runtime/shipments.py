@@ -1,9 +1,9 @@
 """Sends snapshots.
 
-A full snapshot is sent as it is. For a point, the leader sends its present state instead, as a shipment, whose data is
-held until the shipment is released.
+The data for one target is a shipment, which is held until the transfer ends or can no longer be resumed.
 
-The leader first asks which file format the target takes:
+A full snapshot is sent as it is. For a point, the leader sends its present state instead, and first asks which file
+format the target takes:
 
     leader                                       target
     an empty chunk, as the question       ──►
@@ -27,7 +27,7 @@ deletes it and reports 0 stored bytes. The leader then asks for the format again
 
 If a target rejects a damaged file, the leader verifies its own data. The target leaves `takes` empty
 until another snapshot is installed, so it then gets the data row by row, as a full snapshot. After a
-second rejection, the target gets only empty chunks for a while.
+second rejection, the target gets only empty chunks for a while, or until it connects again.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.snapshot_pacing import Pace
 from raft_engine.storage.interface import HeldSnapshot, SnapshotStorage
 from raft_engine.storage.snapshot_files import DAMAGED
+from raft_engine.storage.stored_snapshot import StoredSnapshot
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import Millis, PeerId
@@ -59,8 +60,9 @@ from raft_engine.types.snapshot import SnapshotMeta
 UNUSED_TIMEOUTS: Final = 15
 """A shipment is released after this many `install_snapshot_timeout_ms` without a chunk. Until then
 a target that connects again resumes its transfer."""
-PAUSE_MS: Final = (2000.0, 60_000.0)
-"""The pause after the second failed attempt in a row, and the limit up to which the pause doubles."""
+PAUSE_MS: Final = (2000.0, 16_000.0)
+"""The pause after the second failed attempt in a row, and the limit up to which the pause doubles. The limit is
+shorter than the time for which raftctl waits for a transfer that makes no progress."""
 
 logger = logging.getLogger("raft_engine.engine")
 
@@ -100,7 +102,7 @@ class Shipments:
     2. `_preparing`: `answered` has received the format, and a thread prepares the data.
     3. `_shipments`: `SnapshotOpened` has given the core the shipment's `meta`, which its commands carry from then on.
 
-    A stored full snapshot needs none of these stages: each command reads and sends one chunk of it.
+    A stored full snapshot becomes a shipment with the first command that names it.
     """
 
     config: Config
@@ -128,31 +130,38 @@ class Shipments:
         """Forget the targets that are not among `peers`."""
         self._paces = {peer: pace for peer, pace in self._paces.items() if peer in peers}
         self._pauses = {peer: pause for peer, pause in self._pauses.items() if peer in peers}
+        for former_target in [target for target in self._shipments if target not in peers]:
+            self._release(former_target)
+
+    def end_pause(self, target: PeerId) -> None:
+        """Forget the failures of a target whose connection has ended. It may return wiped, or with more space."""
+        self._pauses.pop(target, None)
 
     def send(self, command: SendSnapshotChunk) -> None:
-        """Send the next chunks of a shipment or of a stored snapshot. For a point, ask for the file format."""
+        """Send the next chunks of a snapshot. For a point, ask for the file format."""
         target = command.target
         meta = command.meta
         self._asked_in_session.pop(target, None)  # this command supersedes an unanswered question
-        shipment = self._shipment_for(command)
+        shipment = self._shipments.get(target)
         pace = self._paces.setdefault(target, Pace(self.config))
-        if shipment is not None:
+        if shipment is not None and shipment.meta == meta:
             self._continue_shipment(shipment, command, pace)
         elif self._is_paused(target):
             self._send_chunk(command, pace, command.offset, b"")  # the target still hears from its leader
         elif meta.is_point:
             self._asked_in_session[target] = command.session  # the empty chunk is the question
             self._send_chunk(command, pace, 0, b"")
-        elif command.first_byte_only:
-            self._send_first_byte(command, partial(self.snapshots.read_chunk, meta))
         else:
-            read = partial(self.snapshots.read_chunk, meta, command.offset, pace.next_chunk_bytes())
-            self._read_in_thread(command, read, then=lambda data: self._send_chunk(command, pace, command.offset, data))
+            shipment = _Shipment(meta, StoredSnapshot(self.snapshots, meta))
+            self._held.add(shipment.held)
+            self._begin(target, shipment)
+            self._continue_shipment(shipment, command, pace)
 
-    def _shipment_for(self, command: SendSnapshotChunk) -> _Shipment | None:
-        """Return the target's shipment, if the command is about that shipment."""
-        shipment = self._shipments.get(command.target)
-        return shipment if shipment is not None and shipment.meta == command.meta else None
+    def _begin(self, target: PeerId, shipment: _Shipment) -> None:
+        """Give a target a shipment, in place of any that it has."""
+        self._release(target)
+        shipment.used_at = self.clock()
+        self._shipments[target] = shipment
 
     def _continue_shipment(self, shipment: _Shipment, command: SendSnapshotChunk, pace: Pace) -> None:
         """Note how far the target has acknowledged a shipment, and send what follows."""
@@ -168,22 +177,19 @@ class Shipments:
             return
         if command.first_byte_only:
             if not shipment.is_reading:
-                self._send_first_byte(command, shipment.held.read)
+                self._send_first_byte(shipment, command)
             return
         chunk_bytes, window_chunks = pace.next_window()
         self._fill_window(shipment, pace, chunk_bytes, window_bytes=window_chunks * chunk_bytes)
 
-    def _send_first_byte(self, command: SendSnapshotChunk, read: Callable[[int, int], bytes]) -> None:
+    def _send_first_byte(self, shipment: _Shipment, command: SendSnapshotChunk) -> None:
         """Repeat the first byte of a chunk whose answer is overdue.
 
         That prompts an answer without sending the whole chunk again over a link that may just be slow. The byte
         bypasses the pace, so that the pace goes on measuring the round trip of the chunk itself.
         """
-        self._read_in_thread(
-            command,
-            read=lambda: read(command.offset, 1),
-            then=lambda byte: self._send_chunk(command, pace=None, offset=command.offset, data=byte),
-        )
+        send_byte = partial(self._send_chunk, command, None, command.offset)
+        self._read_in_thread(shipment, command.offset, 1, then=send_byte)
 
     def _fill_window(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, window_bytes: int) -> None:
         """Send chunks in order, as long as at most `window_bytes` are unacknowledged.
@@ -207,7 +213,7 @@ class Shipments:
             self._fill_window(shipment, pace, chunk_bytes, window_bytes)
 
         shipment.is_reading = True
-        self._read_in_thread(command, partial(shipment.held.read, offset, chunk_bytes), send_and_continue)
+        self._read_in_thread(shipment, offset, chunk_bytes, then=send_and_continue)
 
     def _send_next_chunk(self, shipment: _Shipment, pace: Pace, data: bytes) -> None:
         """Send the data that follows `sent_bytes`, under the core's latest command."""
@@ -218,27 +224,27 @@ class Shipments:
         is_checked = isinstance(shipment.held, HeldDatabase) and shipment.held.is_checked
         self._send_chunk(shipment.command, pace, offset, data, is_checked=is_checked)
 
-    def _read_in_thread(self, command: SendSnapshotChunk, read: Callable[[], bytes], then: Callable[[bytes], None]) -> None:
-        """Call `read` in a thread, and `then` with its data. If it fails, tell the core instead."""
+    def _read_in_thread(self, shipment: _Shipment, offset: int, count: int, then: Callable[[bytes], None]) -> None:
+        """Read a part of a shipment in a thread, and call `then` with the data. If the read fails, tell the core instead."""
 
         def work() -> bytes | StorageError:
             try:
-                return read()
+                return shipment.held.read(offset, count)
             except StorageError as error:
                 return error
 
         def done(outcome: bytes | StorageError) -> None:
+            command = shipment.command
+            assert command is not None
+            if self._shipments.get(command.target) is not shipment:
+                return  # it was released during the read
             if isinstance(outcome, StorageError):
-                self._on_read_failed(command, outcome)
+                self._release(command.target)
+                self.post(SnapshotSendFailed(command.target, command.session, str(outcome)))
             else:
                 then(outcome)
 
         self.threads.run(work, done)
-
-    def _on_read_failed(self, command: SendSnapshotChunk, error: StorageError) -> None:
-        if self._shipment_for(command) is not None:
-            self._release(command.target)
-        self.post(SnapshotSendFailed(command.target, command.session, str(error)))
 
     def _send_chunk(
         self,
@@ -283,8 +289,6 @@ class Shipments:
             self._begin_preparing(target, response.takes, response.copy_at)
         elif target in self._shipments:
             self._on_shipment_answer(target, response)
-        else:
-            self._on_stored_snapshot_answer(target, response)
 
     def _on_shipment_answer(self, target: PeerId, response: SnapshotChunkResponse) -> None:
         """Release the target's shipment if the target has discarded what it received.
@@ -297,13 +301,9 @@ class Shipments:
         if not has_discarded_shipment:
             return
         if response.rejected:
-            self._note_rejection(target, response.rejected)
+            logger.warning("%s has rejected the snapshot: %s", target, response.rejected)
+            self._note_failure(target)
         self._release(target, is_damaged=response.rejected.startswith(DAMAGED))
-
-    def _on_stored_snapshot_answer(self, target: PeerId, response: SnapshotChunkResponse) -> None:
-        """Count the rejection of a stored full snapshot as a failure, unless the target is paused already."""
-        if response.rejected and not self._is_paused(target):
-            self._note_rejection(target, response.rejected)
 
     def _begin_preparing(self, target: PeerId, takes: str, copy_at: int) -> None:
         """Release the target's shipment, if it has one, and prepare a new one in a thread."""
@@ -334,16 +334,11 @@ class Shipments:
         if shipment is None:
             self._note_failure(target)
         else:
-            shipment.used_at = self.clock()
-            self._shipments[target] = shipment
+            self._begin(target, shipment)
             self.post(SnapshotOpened(target, shipment.meta))
 
-    def _note_rejection(self, target: PeerId, reason: str) -> None:
-        logger.warning("%s has rejected the snapshot: %s", target, reason)
-        self._note_failure(target)
-
     def _note_failure(self, target: PeerId) -> None:
-        """Note a failure. Failures in a row pause the transfers to a target for 0, 2, 4, ... up to 60 seconds."""
+        """Note a failure. Failures in a row pause the transfers to a target for 0, 2, 4, ... up to 16 seconds."""
         previous = self._pauses.get(target)
         if previous is None:
             length_ms = 0.0

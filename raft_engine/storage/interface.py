@@ -184,7 +184,7 @@ class HeldSnapshot(Protocol):
 class HoldsSnapshots(Protocol):
     """An optional interface for a snapshot store that can keep a replaced snapshot readable.
 
-    Without this interface, a backup fails if its snapshot is replaced meanwhile.
+    Transfers and backups then read through `hold`. Without this interface, they depend on `read_chunk`.
     """
 
     def hold(self, meta: SnapshotMeta) -> HeldSnapshot:
@@ -358,7 +358,9 @@ class SnapshotStorage(Protocol):
         """
 
     def read_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
-        """Return encoded bytes of a snapshot for sending, even while a newer snapshot replaces it.
+        """Return encoded bytes of a snapshot for sending.
+
+        Unless the store is a `HoldsSnapshots`, this must go on working while a newer snapshot replaces that one.
 
         Args:
             meta: The snapshot.

@@ -1,7 +1,7 @@
 """Snapshots on disk, built or received in a temporary file and then renamed.
 
 Only the newest snapshot is used. Older snapshots are removed when a newer snapshot is durable,
-except for the configured number of copies (by default none). A file that is being sent stays open,
+except for the configured number of copies (by default none). A file that is being sent is held open,
 so the transfer can end even if the snapshot was removed. Incomplete files are removed at the next
 start after a crash, and at once after an error, as the disk may be full.
 
@@ -19,9 +19,8 @@ from __future__ import annotations
 import logging
 import re
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial, wraps
 from pathlib import Path
 from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
@@ -54,10 +53,6 @@ from raft_engine.types.snapshot import SnapshotMeta
 SNAPSHOT_DIRECTORY: Final = "snapshots"
 SNAPSHOT_SUFFIX: Final = ".snap"
 RECEIVED_SUFFIX: Final = ".state"
-OPEN_SNAPSHOTS_MAX: Final = 4
-"""The number of snapshots kept open for sending: the newest snapshot, and a few replaced snapshots
-with transfers in progress.
-"""
 DAMAGED: Final = "it is damaged"
 """The beginning of the reason that is given when a received snapshot fails its check."""
 _WRITE_BYTES: Final = 256 * 1024
@@ -151,7 +146,7 @@ class SnapshotFiles:
     threads.
 
     There are three ways to read a snapshot. `open` decodes its chunks in order. `read_chunk` returns raw
-    bytes of its file, for sending. `hold` keeps the file readable even if the snapshot is removed.
+    bytes of its file. `hold` keeps these bytes readable even if the snapshot is removed.
 
     A snapshot of this node is written by `build` or `save_point`. One from the leader is collected and verified
     by `receive`, and then installed by `adopt`. Both ways end in `_publish`.
@@ -180,10 +175,8 @@ class SnapshotFiles:
         self._files = cast("Files", RecordedFiles(files or Files(), self.directory))
         self._building_lock = threading.Lock()  # one build at a time
         self._receiving_lock = threading.Lock()  # guards `_receiving`, its file, and changes of `rejection`
-        self._lock = threading.Lock()  # guards `_kept`, `_sending` and `_readers`
+        self._lock = threading.Lock()  # guards `_kept` and `_readers`
         self._kept: list[SnapshotMeta] = []  # oldest first
-        # the descriptors that `read_chunk` keeps open, by snapshot id, the least recently used first
-        self._sending: OrderedDict[str, int] = OrderedDict()
         # the ids of the snapshots that are being read through `open` or `hold`, with their descriptors
         self._readers: set[tuple[str, int]] = set()
         self._receiving: _Receiving | None = None
@@ -219,6 +212,7 @@ class SnapshotFiles:
     @_writing
     def build(self, last_log_id: LogId, membership: StoredMembership, chunks: Iterable[bytes]) -> SnapshotMeta:
         meta = SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, self._files.random_bits(32)))
+        self._abandon_overtaken_transfer(last_log_id)
         return self._save(meta, encode_snapshot(meta, chunks))
 
     @_writing
@@ -227,6 +221,7 @@ class SnapshotFiles:
         `last_log_id` durable.
         """
         meta = self.new_point(last_log_id, membership, size_bytes)
+        self._abandon_overtaken_transfer(last_log_id)
         return self._save(meta, encode_point(meta))
 
     def new_point(self, last_log_id: LogId, membership: StoredMembership, size_bytes: int) -> SnapshotMeta:
@@ -311,11 +306,8 @@ class SnapshotFiles:
             raise self._error(meta, "cannot be closed", error) from error
 
     def read_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
-        with self._lock:
-            try:
-                return self._files.pread(self._open_for_sending(meta.snapshot_id), bytes_max, offset)
-            except OSError as error:
-                raise self._error(meta, "cannot be read", error) from error
+        with closing(self.hold(meta)) as held:
+            return held.read(offset, bytes_max)
 
     @_writing
     def receive(
@@ -408,10 +400,6 @@ class SnapshotFiles:
     def close(self) -> None:
         with self._receiving_lock:
             self._close_transfer()
-        with self._lock:
-            while self._sending:
-                _snapshot_id, descriptor = self._sending.popitem()
-                self._files.close(descriptor)
 
     # --- building and publishing ------------------------------------------------------------------
 
@@ -495,9 +483,9 @@ class SnapshotFiles:
         return [meta for meta in all_but_newest if meta.is_point or meta not in recent]  # a point is no copy
 
     def _is_open(self, snapshot_id: str) -> bool:
-        """Return whether the snapshot's file is open for sending or reading."""
+        """Return whether the snapshot's file has a reader."""
         # The set is copied, because `open` removes its reader without the lock.
-        return snapshot_id in self._sending or any(snapshot_id == read_id for read_id, _ in tuple(self._readers))
+        return any(snapshot_id == read_id for read_id, _ in tuple(self._readers))
 
     # --- receiving --------------------------------------------------------------------------------
 
@@ -575,6 +563,13 @@ class SnapshotFiles:
             self._receiving = None
             self._files.close(descriptor)
 
+    def _abandon_overtaken_transfer(self, applied: LogId) -> None:
+        """Remove the part of a snapshot that this node no longer needs, as when a new leader has sent entries instead."""
+        with self._receiving_lock:
+            receiving = self._receiving
+            if receiving is not None and not receiving.is_verified and receiving.meta.last_log_id <= applied:
+                self._abandon_transfer()
+
     def _abandon_transfer(self) -> None:
         """Close and remove the file of a failed transfer. Errors are ignored, as the original error is reported."""
         with suppress(OSError):
@@ -585,20 +580,6 @@ class SnapshotFiles:
 
     def _read_at_for(self, descriptor: int) -> ReadAt:
         return partial(_read_at, self._files, descriptor, self.directory)
-
-    def _open_for_sending(self, snapshot_id: str) -> int:
-        """Return the open file of a snapshot. If too many files are open, close the least recently
-        used file.
-        """
-        if snapshot_id in self._sending:
-            self._sending.move_to_end(snapshot_id)
-            return self._sending[snapshot_id]
-        descriptor = self._files.open(self._path(snapshot_id), write=False)
-        self._sending[snapshot_id] = descriptor
-        if len(self._sending) > OPEN_SNAPSHOTS_MAX:
-            _oldest_id, oldest_descriptor = self._sending.popitem(last=False)
-            self._files.close(oldest_descriptor)
-        return descriptor
 
     def _path(self, snapshot_id: str) -> Path:
         self._check_id(snapshot_id)

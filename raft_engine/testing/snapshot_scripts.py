@@ -12,6 +12,7 @@ if everything so far must be durable once it has returned.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -21,6 +22,7 @@ import msgspec
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import SnapshotStorage
 from raft_engine.storage.memory import MemorySnapshots
+from raft_engine.storage.stored_snapshot import StoredSnapshot
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
 from raft_engine.testing.storage_cases.given import Opened, log_id, stored
 from raft_engine.types.log_id import LogId
@@ -137,10 +139,11 @@ def read_while(call: SnapshotCall) -> SnapshotCall:
         reading = opened.store.open(meta)
         first = next(reading)
         first_piece_bytes = 64
-        shipped_first = opened.store.read_chunk(meta, 0, first_piece_bytes)
-        opened = call.do(opened)
-        assert (first, *reading) == before.chunks
-        shipped_rest = opened.store.read_chunk(meta, first_piece_bytes, meta.size_bytes)
+        with closing(StoredSnapshot(opened.store, meta)) as transfer:
+            shipped_first = transfer.read(0, first_piece_bytes)
+            opened = call.do(opened)
+            assert (first, *reading) == before.chunks
+            shipped_rest = transfer.read(first_piece_bytes, meta.size_bytes)
         assert len(shipped_first) + len(shipped_rest) == meta.size_bytes
         return opened
 

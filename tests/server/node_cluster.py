@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import base64
+from contextlib import suppress
+from pathlib import Path
 
 import httpx
 
@@ -16,8 +18,9 @@ ALTER = "UPDATE items SET value = ? WHERE key = ?"
 
 
 class Cluster:
-    def __init__(self, path, size, scrub_interval_s, **raft):
-        self.files = Files(path, size, bootstrap=True, storage={"scrub_interval_s": scrub_interval_s}, raft=raft)
+    def __init__(self, path, size, scrub_interval_s, storage=None, **raft):
+        storage = {"scrub_interval_s": scrub_interval_s, **(storage or {})}
+        self.files = Files(path, size, bootstrap=True, storage=storage, raft=raft)
         self.path, self.nodes = path, {}
         self.http = httpx.AsyncClient(verify=False, trust_env=False, timeout=30)
 
@@ -55,6 +58,20 @@ class Cluster:
         await until(
             lambda: all(node.store.last_applied >= last or node.scrub.damage.is_halted for node in self.nodes.values())
         )
+
+    def deleted_open_files(self):
+        targets = []
+        for link in Path("/proc/self/fd").iterdir():
+            with suppress(FileNotFoundError):
+                targets.append(str(link.readlink()))
+        return [
+            target for target in targets if target.startswith(str(self.path.resolve())) and target.endswith(" (deleted)")
+        ]
+
+    async def assert_no_deleted_file_is_open(self):
+        with suppress(TimeoutError):  # files are closed in threads
+            await until(lambda: not self.deleted_open_files())
+        assert self.deleted_open_files() == []
 
     def database(self, number):
         return self.files.directory(number) / "sm" / "state-1.db"

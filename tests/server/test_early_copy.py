@@ -85,6 +85,7 @@ class Rebuild:
         assert "by_file_hash" not in leaders
         is_used = self.cluster.nodes[self.leader].raft.counters.snapshot_bytes_sent == 0
         assert own.get("by_file_hash", False) == is_used
+        await self.cluster.assert_no_deleted_file_is_open()
         return is_used
 
 

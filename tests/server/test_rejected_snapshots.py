@@ -75,6 +75,20 @@ async def test_a_second_rejection_is_an_alarm_and_a_pause(behind, monkeypatch):
     assert (alarm.code, alarm.detail.endswith("it is damaged: it is bent")) == ("snapshot_rejected", True)
 
 
+async def test_a_node_that_returns_does_not_wait_for_the_pause_of_its_earlier_failures(behind, monkeypatch):
+    cluster, follower = behind
+    paused, is_paused = [], shipments.Shipments._is_paused
+    monkeypatch.setattr(shipments, "PAUSE_MS", (3_600_000.0,) * 2)
+    monkeypatch.setattr(shipments.Shipments, "_is_paused", lambda *both: paused.append(is_paused(*both)) or paused[-1])
+    with monkeypatch.context() as full:
+        full.setattr(Files, "free_bytes", lambda _, path: 1000 if f"n{follower}" in path.parts else 10**10)
+        await cluster.start(follower)
+        await until(lambda: sum(paused) > 2)
+        await cluster.nodes[follower].member.stop_raft()  # as for a wipe
+    await cluster.nodes[follower].member.start_raft()
+    await catches_up(cluster, follower)
+
+
 async def test_a_follower_without_space_says_so_and_waits(behind, monkeypatch):
     cluster, follower = behind
     with monkeypatch.context() as full:

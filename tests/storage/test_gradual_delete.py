@@ -15,6 +15,7 @@ from raft_engine.errors import StorageError
 from raft_engine.storage import gradual_delete, snapshot_files
 from raft_engine.storage.files import Files
 from raft_engine.storage.snapshot_files import SnapshotFiles
+from raft_engine.storage.stored_snapshot import StoredSnapshot
 from raft_engine.testing.storage_cases.given import log_id, stored
 
 STEP = 1000
@@ -116,10 +117,11 @@ def test_a_replaced_snapshot_is_given_back_in_steps(tmp_path, pauses):
 
 def test_a_replaced_snapshot_that_is_being_shipped_stays_whole(snapshots, files, pauses):
     old = build(snapshots, 10)
-    first = snapshots.read_chunk(old, 0, 100)
-    build(snapshots, 20)
-    assert old.size_bytes == len(first + snapshots.read_chunk(old, 100, old.size_bytes))
-    assert [] == files.cuts + pauses
+    with closing(StoredSnapshot(snapshots, old)) as transfer:
+        first = transfer.read(0, 100)
+        build(snapshots, 20)
+        assert old.size_bytes == len(first + transfer.read(100, old.size_bytes))
+        assert [] == files.cuts + pauses
 
 
 def test_a_replaced_snapshot_that_is_being_read_stays_whole(snapshots, files, pauses):

@@ -13,8 +13,9 @@ import pytest
 
 from raft_engine.errors import Damaged, NewerFormat, SnapshotDeferred, StorageError, StorageFailed
 from raft_engine.storage.files import Files
-from raft_engine.storage.snapshot_files import OPEN_SNAPSHOTS_MAX, SnapshotFiles
+from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.storage.snapshot_format import CHUNK_BYTES_MAX
+from raft_engine.storage.stored_snapshot import StoredSnapshot
 from raft_engine.testing.storage_cases.given import log_id, stored
 from raft_engine.types.snapshot import SnapshotMeta
 from tests.storage.disks import CountingFiles, PowerCut, VolatileFiles
@@ -175,15 +176,22 @@ def test_a_snapshot_cut_short_is_refused_at_the_start(tmp_path):
         assert caught.value.path == str(path)
 
 
-def test_a_replaced_snapshot_stays_open_for_its_readers_but_not_for_ever(snapshots):
-    metas = []
-    for index in range(1, OPEN_SNAPSHOTS_MAX + 3):
-        metas.append(build(snapshots, index))
-        snapshots.read_chunk(metas[-1], 0, 10)
-    assert len(snapshots._sending) == OPEN_SNAPSHOTS_MAX
-    assert len(snapshots.read_chunk(metas[-2], 0, 10)) == 10
-    with pytest.raises(StorageError):
-        snapshots.read_chunk(metas[0], 0, 10)
+def test_a_transfer_that_was_closed_before_its_first_read_holds_nothing(snapshots):
+    transfer = StoredSnapshot(snapshots, build(snapshots, 1))
+    transfer.close()
+    with pytest.raises(StorageError, match="released"):
+        transfer.read(0, 10)
+
+
+@pytest.mark.parametrize("is_point", [False, True])
+@pytest.mark.parametrize(("applied", "stays"), [(4, True), (5, False)])
+def test_a_partly_received_snapshot_goes_once_the_node_has_its_entries(snapshots, tmp_path, is_point, applied, stays):
+    snapshots.receive(SnapshotMeta(log_id(1, 5), stored(1, 1, 1), "T1-N1.5-00000000", 100), 0, b"x", done=False)
+    if is_point:
+        snapshots.save_point(log_id(1, applied), stored(1, 1, 1), 100)
+    else:
+        build(snapshots, applied)
+    assert ("receiving.tmp" in files_in(tmp_path)) is stays
 
 
 @pytest.mark.parametrize("name", ["../escape", "a/b", "", ".hidden", "x" * 200, "a\0b"])

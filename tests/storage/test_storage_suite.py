@@ -365,6 +365,8 @@ def test_the_suite_passes_on_what_a_store_raises_in_another_thread(kind):
             return super().read(*arguments)
 
     class Snapshots(MemorySnapshots):
+        hold = None
+
         def read_chunk(self, *arguments):
             fail_once_elsewhere()
             return super().read_chunk(*arguments)

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import pairwise
 
 from raft_engine.storage.interface import SnapshotStorage
+from raft_engine.storage.stored_snapshot import StoredSnapshot
 from raft_engine.testing.storage_cases.given import (
     Broken,
     OpenSnapshots,
@@ -95,9 +97,10 @@ def check_a_snapshot_is_shipped_piece_by_piece(snapshots: SnapshotStorage) -> No
 @on_new_store
 def check_a_replaced_snapshot_is_shipped_to_its_end(snapshots: SnapshotStorage) -> None:
     old = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
-    begin = snapshots.read_chunk(old, 0, 100)
-    snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
-    rest = snapshots.read_chunk(old, 100, old.size_bytes)
+    with closing(StoredSnapshot(snapshots, old)) as transfer:
+        begin = transfer.read(0, 100)
+        snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
+        rest = transfer.read(100, old.size_bytes)
     assert len(begin + rest) == old.size_bytes
 
 
@@ -234,9 +237,9 @@ def check_a_snapshot_that_is_being_read_outlives_its_replacement(snapshots: Snap
 def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     expected = snapshots.read_chunk(meta, 0, meta.size_bytes)
-    snapshots.read_chunk(meta, 0, 1)  # begin a transfer, so that the store keeps the snapshot when it is replaced
-    with ThreadPoolExecutor(1) as shipper:
-        shipping = shipper.submit(lambda: [data for _, data in _shipped(snapshots, meta, 100)])
+    with closing(StoredSnapshot(snapshots, meta)) as transfer, ThreadPoolExecutor(1) as shipper:
+        transfer.read(0, 1)  # begin the transfer, so that the store keeps the snapshot when it is replaced
+        shipping = shipper.submit(lambda: [transfer.read(offset, 100) for offset in range(0, meta.size_bytes, 100)])
         snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
     shipped = shipping.result()
     assert b"".join(shipped) == expected
