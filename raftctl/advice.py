@@ -145,6 +145,10 @@ class TypedCommand(Command):
         kept = {name: value for name, value in self.options.items() if name not in options}
         return self._copy_with(options=kept | options)
 
+    def without_arguments(self) -> Self:
+        """Return the command with only its options."""
+        return self._copy_with(arguments=())
+
     def on_cluster(self, options: Mapping[str, object]) -> Self:
         """Return the command with the options that were not typed. They belong to its own context."""
         return self._with_missing(options)

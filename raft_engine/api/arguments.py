@@ -225,6 +225,7 @@ _CHECKS: Final[dict[str, Check]] = {
     "set_addresses": functools.partial(_addresses_by, _integer),
     "stale": _switch,
     "strict": _switch,
+    "keep_log": _switch,
     "timeout_s": number,
     "to": _integer,
     "ttl_s": number,

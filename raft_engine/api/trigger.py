@@ -101,10 +101,14 @@ class Trigger:
         return await self._trigger(lambda ticket: HeartbeatRequested(ticket, wait_s * 1000, expect), wait_s)
 
     @checked
-    async def snapshot(self, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:
+    async def snapshot(
+        self, *, keep_log: bool = False, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
+    ) -> TriggerOutcome:
         """Build a snapshot of everything that this node has applied, unless it has one already.
 
         Args:
+            keep_log: Leave out the automatic purge that follows the snapshot, so that `purge_log` decides
+                which entries are deleted.
             wait_s: How long to wait. The build continues afterwards, and `observed` is false.
             expect: The state that the node must be in; otherwise nothing is done.
 
@@ -116,7 +120,9 @@ class Trigger:
         """
         snapshots = self._get_snapshot_store()
         is_file_missing = isinstance(snapshots, SnapshotFiles) and await in_thread(snapshots.is_newest_missing)
-        return await self._trigger(lambda ticket: SnapshotRequested(ticket, wait_s * 1000, expect, is_file_missing), wait_s)
+        return await self._trigger(
+            lambda ticket: SnapshotRequested(ticket, wait_s * 1000, expect, is_file_missing, keep_log), wait_s
+        )
 
     @checked
     async def purge_log(

@@ -230,13 +230,14 @@ class HeartbeatRequested(msgspec.Struct, frozen=True):
 
 class SnapshotRequested(msgspec.Struct, frozen=True):
     """A request for a snapshot. `is_lost` means that the snapshot store has lost the newest
-    snapshot, so one is built even if nothing was applied since.
+    snapshot, so one is built even if nothing was applied since. With `keeps_log`, no purge by policy follows.
     """
 
     ticket: Ticket
     wait_ms: Millis
     expect: Expectation = NOTHING_EXPECTED
     is_lost: bool = False
+    keeps_log: bool = False
 
 
 class PurgeLogRequested(msgspec.Struct, frozen=True):

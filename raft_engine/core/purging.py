@@ -15,6 +15,8 @@ Rules:
 4. The policy keeps the entries that follow a snapshot in transfer, and those with which a target is
    catching up, within the limit in bytes. Otherwise that target would need one snapshot after another.
    The same holds for the entries after a state that is reserved for a rebuild.
+5. A request for a snapshot may ask to keep the log, so that an operator's purge ends where it was told to.
+   The policy then purges nothing until the next snapshot, and its limits apply again from there.
 Source: openraft `engine/engine_impl.rs` (`trigger_purge_log`), `engine/handler/log_handler/`,
 `replication_handler/`.
 """
@@ -51,8 +53,17 @@ def on_purge_log_requested(state: RaftState, event: PurgeLogRequested, now: Mill
         expire(state, now, out)
 
 
+def after_snapshot(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Purge by policy, unless a request for the snapshot has asked to keep the log (rule 5)."""
+    if state.keeps_log:
+        state.keeps_log = bool(state.snapshot_waiters)  # the request may still wait for a later snapshot
+        state.keeps_entries_for_targets = False  # completing that purge would go by the new snapshot
+    else:
+        by_policy(state, now, out)
+
+
 def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
-    """After a snapshot, purge what it covers except for entries that slow followers may still need.
+    """Purge what the snapshot covers, except for entries that slow followers may still need.
 
     Three indexes decide where the purge ends:
 

@@ -7,7 +7,7 @@ Rules:
    cover enough, another snapshot is built.
 2. A finished snapshot is used unless it is older: another snapshot may have been installed
    meanwhile. One that ends at the same entry replaces a lost snapshot.
-3. After every new snapshot the policy may purge the log.
+3. After a new snapshot the policy may purge the log (`purging`).
 4. Builds by policy take a small share of the time: after each build, the policy pauses in
    proportion to its duration. Otherwise a large state under a high load would be rewritten
    continuously. A start pauses the policy too, as if the stored snapshot had just been built. An
@@ -63,6 +63,7 @@ def on_snapshot_requested(state: RaftState, event: SnapshotRequested, now: Milli
         detail = f"the state of node {state.me.node_id} may be damaged, and its snapshot and log are needed to rebuild it"
         out.respond(event.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=Hint(run("see", "raftctl doctor"))))
         return
+    state.keeps_log |= event.keeps_log
     state.snapshot_waiters.append(SnapshotWaiter(event.ticket, need, now + event.wait_ms))
     _build(state, now, out)
     expire(state, now, out)

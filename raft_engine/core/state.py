@@ -306,6 +306,8 @@ class RaftState:
     """Durably purged up to here."""
     keeps_entries_for_targets: bool = False
     """Whether the last purge by policy has left entries for a target (`purging`, rule 4)."""
+    keeps_log: bool = False
+    """Whether the policy leaves out its purge after the snapshot in progress (`purging`, rule 5)."""
     reserved_at: int = 0
     """The last entry of the state that is kept for a node that will be rebuilt, or 0 (`purging`, rule 4)."""
     purge_waiters: list[PurgeWaiter] = field(default_factory=list)

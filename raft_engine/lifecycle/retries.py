@@ -50,6 +50,10 @@ class Pauses:
         self._calm_at = 0.0
         """The time from which a failure counts as a new one."""
 
+    def reset(self) -> None:
+        """Make the next pause the shortest one."""
+        self._calm_at = 0.0
+
     def next_s(self) -> float:
         """Return the pause before the next attempt."""
         now = time.monotonic()

@@ -110,6 +110,7 @@ class Action(Plan, frozen=True, kw_only=True):
         send: Sends the request, and returns the reply.
         seen: Returns a sentence that reports the effect if an observation shows it, and otherwise None.
         voters: The voters after a membership change.
+        left_behind: The nodes that need a snapshot after a purge.
         catches_up: The node whose progress is shown during the wait.
         first: An action that the plan includes, and whose effect this action needs.
         works: Returns whether the node is still making progress. While it is, the default of
@@ -120,6 +121,7 @@ class Action(Plan, frozen=True, kw_only=True):
     send: Callable[[], ActionReply]
     seen: Callable[[Observation], str | None]
     voters: Collection[int] | None = None
+    left_behind: Sequence[int] = ()
     catches_up: int | None = None
     first: Action | None = None
     works: Callable[[Observation], bool] = lambda _observed: False

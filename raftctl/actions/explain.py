@@ -22,7 +22,7 @@ from raftctl.actions.action import Action, Plan
 from raftctl.advice import Advice, Command, Hint
 from raftctl.cluster import quorum
 from raftctl.cluster.majority import in_every_majority
-from raftctl.cluster.models import NodeStatus, index_of
+from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 from raftctl.session import Session
 from raftctl.text import human_bytes, node_list
@@ -63,8 +63,8 @@ def _meaning(observed: Observation, action: Action) -> Meaning:
             )
         case requests.Snapshot():
             return _snapshot(observed, addressee)
-        case requests.PurgeLog(upto):
-            return _purge_log(observed, addressee, upto)
+        case requests.PurgeLog():
+            return _purge_log(observed, action.left_behind)
         case requests.TransferLeader(to):
             return _transfer_leader(observed, to)
         case requests.AllowNextRevert(to, allow):
@@ -140,17 +140,13 @@ def _snapshot(observed: Observation, node: int) -> Meaning:
     if status is not None and status.free_bytes is not None:
         free_space = f" ({human_bytes(status.free_bytes)} free)"
     return Meaning(
-        effect=[f"node {node} writes {amount} to its disk{free_space}", "no data is sent, and no log entry is deleted"],
+        effect=[f"node {node} writes {amount} to its disk{free_space}"],
         cases=[_case_if_down(observed, node, f"if the disk of node {node} fills up and the node fails")],
         without=[node],
     )
 
 
-def _purge_log(observed: Observation, node: int, requested_upto: int) -> Meaning:
-    status = observed.status(node)
-    snapshot = status.snapshot if status is not None else None
-    upto = min(requested_upto, index_of(snapshot))  # a node purges only the entries that its snapshot covers
-    behind = _behind(status, upto)
+def _purge_log(observed: Observation, behind: Sequence[int]) -> Meaning:
     to_send = [full_transfer(observed, one, "it still needs deleted entries, so it gets a snapshot") for one in behind]
     effect = ["no applied data is lost; nodes that still need these entries will receive a snapshot"]
     cases = []
@@ -266,12 +262,3 @@ def full_transfer(observed: Observation, node: int | str, why: str) -> DataToSen
     if leader.etcd is not None:  # etcd's leader sends its whole database
         return DataToSend(node, None, leader.etcd.size_bytes, why)
     return DataToSend(node, index_of(leader.last_log) - index_of(leader.snapshot), leader.data_bytes, why)
-
-
-def _behind(status: NodeStatus | None, upto: int) -> list[int]:
-    """Return the nodes that need a snapshot once entries up to `upto` are deleted, including those
-    whose log is unknown.
-    """
-    if status is None or not status.leads:
-        return []
-    return [node for node, target in (status.replication or {}).items() if index_of(target.matching) < upto]

@@ -1,7 +1,8 @@
-"""The purge of one node's log as an action. Its plan, its request and the check of its effect read one `Extent`."""
+"""The purge of one node's log as an action. Its plan, rules, request, result and `explain` follow from one `Extent`."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -10,10 +11,14 @@ from msgspec.structs import replace
 from raftctl.actions import requests
 from raftctl.actions.action import Action, expectation, wait_s
 from raftctl.actions.triggers import foreseen, reachable_status, snapshot
+from raftctl.advice import Advice, Command
+from raftctl.checks.findings import Finding, warning
 from raftctl.checks.space_rules import space_after_purge
 from raftctl.checks.trigger_rules import purge_rules
-from raftctl.cluster.models import ActionReply, NodeStatus, index_of
+from raftctl.cluster.headway import Headway
+from raftctl.cluster.models import ActionReply, NodeSettings, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.output import second_try
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import human_bytes, node_list
@@ -32,12 +37,14 @@ class Extent(msgspec.Struct, frozen=True, kw_only=True):
         purged: The last entry that is already deleted.
         covered: The last entry of the snapshot.
         coverable: The last entry of a snapshot that the node could take now.
+        automatic_upto: The last entry that an older node may purge by itself after the plan's snapshot.
     """
 
     typed_upto: int | None
     purged: int
     covered: int
     coverable: int
+    automatic_upto: int = 0
 
     @property
     def wanted_upto(self) -> int:
@@ -49,8 +56,13 @@ class Extent(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def reachable_upto(self) -> int:
-        """The last entry that is gone after the purge."""
+        """The last entry that the request for the purge can delete, or that is already deleted."""
         return max(self.purged, min(self.wanted_upto, self.covered))
+
+    @property
+    def deleted_upto(self) -> int:
+        """The last entry that may be gone afterwards."""
+        return max(self.reachable_upto, self.automatic_upto)
 
     @property
     def deletes_entries(self) -> bool:
@@ -78,19 +90,18 @@ def purge_log(
     upto: int | None,
     *,
     strict: bool,
-    everywhere: bool = False,
     snapshots: bool = False,
     offers: bool = False,
 ) -> Action:
     """Purge the log of one node.
 
     No confirmation is needed if the entries are already purged. A snapshot that was taken first stays, even if
-    the node then refuses the purge. A node that a full disk has stopped also starts its engine.
+    the node then refuses the purge. A node that a full disk has stopped also starts its engine. On a full
+    disk, the effect includes that the engine serves.
 
     Args:
         upto: The last entry to delete, or None for all entries that the snapshot covers.
         strict: Whether the purge is refused if the snapshot ends before `upto`. Otherwise it stops at the snapshot's end.
-        everywhere: Whether the command is for all nodes, so that its hints are for all nodes too.
         snapshots: Whether the node takes a snapshot first if its present snapshot ends too early.
         offers: Whether a person is asked to confirm the plan. The plan then offers a snapshot if the request
             needs one, even without `snapshots`.
@@ -99,36 +110,50 @@ def purge_log(
     extent = _extent(status, upto, wants_snapshot=snapshots)
     snapshot_action = None
     if _takes_snapshot(extent, is_requested=snapshots, may_offer=offers):
-        snapshot_action = snapshot(session, observed, node)
+        snapshot_action = snapshot(session, observed, node, keep_log=status.can_keep_log)
         # The rest of the plan is made for the state after that snapshot.
         status = replace(status, snapshot=status.applied)
-        extent = extent.after_snapshot
+        extent = replace(extent.after_snapshot, automatic_upto=_automatic_upto(session, status))
 
-    findings = purge_rules(observed, status, extent.wanted_upto, strict=strict, everywhere=everywhere)
-    findings += space_after_purge(observed, status, extent.reachable_upto, _left_behind(observed, status, extent))
+    behind = _left_behind(observed, status, extent)
+    findings = purge_rules(
+        observed, status, extent.wanted_upto, strict=strict, take_snapshot=_to_take_snapshot(session, node)
+    )
+    findings += _overrun_warning(status, extent, behind)
+    findings += space_after_purge(observed, status, extent.deleted_upto, behind)
     starts_engine = status.full_disk is not None
     if not extent.is_done and status.is_started and not starts_engine:
         findings += foreseen(session, observed, status)
     # Engines on full disks come and go, and the purges themselves bring them back, so no term or leader would last.
     expect = None if any(one.full_disk is not None for one in observed.statuses) else expectation(status)
 
+    awaits_service = starts_engine or not _has_space(status)
+    committed = max(index_of(one.committed) for one in observed.statuses)
+    headway = Headway()
+    node_report = ""
+
     def send() -> ActionReply:
-        # A new snapshot may cover more than the plan names, so the request then stops where the plan does.
-        sent_upto = extent.wanted_upto if snapshot_action is None else extent.reachable_upto
+        nonlocal node_report
+        # A snapshot since the plan may cover more than the plan names, so the request stops where the plan does.
+        sent_upto = min(extent.wanted_upto, max(extent.reachable_upto, 1))
         reply = session.engine.purge_log(node, sent_upto, strict=strict, expect=expect, wait_s=wait_s(session))
         # The result names the operator's limit, even if a lower one was sent.
-        as_wanted = reply.requested | {"upto": extent.wanted_upto}
-        # A running engine says itself that its snapshot ends too early.
-        reported_upto = extent.reachable_upto if starts_engine else sent_upto
-        return replace(reply, requested=as_wanted, detail=_result(reply, extent, reported_upto))
+        reply = replace(reply, requested=reply.requested | {"upto": extent.wanted_upto})
+        if not reply.observed:
+            return reply
+        node_report = _result(extent, reply.detail, _freed(reply))
+        return replace(reply, detail=node_report, observed=not awaits_service)
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
         if now is None or index_of(now.purged) < extent.reachable_upto:
             return None
-        if starts_engine and (now.stopped or now.fatal is not None):
-            return None
-        return "; ".join([f"purged up to {index_of(now.purged)}{_shortfall(extent)}", *_how_to_purge_more(extent)])
+        result = node_report or _result(extent, f"purged up to {index_of(now.purged)}")
+        if not awaits_service or _serves(after, now, committed):
+            return result
+        # The other voters may need their own purges first, which must not wait for this one.
+        lacks_only_quorum = after.runs(node) and not after.quorum.reached and after.leader is None
+        return f"{result}; the engine serves once a quorum of the voters runs" if lacks_only_quorum else None
 
     snapshot_steps = snapshot_action.steps if snapshot_action else ()
     start_steps = [f"node {node}: start the engine, which a full disk has stopped"] if starts_engine else []
@@ -143,8 +168,10 @@ def purge_log(
         seen=seen,
         findings=findings,
         first=snapshot_action,
+        left_behind=behind,
+        works=lambda after: awaits_service and headway.note(after, node),
         has_work=extent.deletes_entries or starts_engine,
-        steps=[*snapshot_steps, *_steps(observed, status, extent), *start_steps, *_how_to_purge_more(extent)],
+        steps=[*snapshot_steps, *_steps(node, extent, behind), *start_steps, *_how_to_purge_more(extent)],
     )
 
 
@@ -152,9 +179,28 @@ def _extent(status: NodeStatus, upto: int | None, *, wants_snapshot: bool) -> Ex
     """Return the extent. On a nearly full disk a snapshot may stop the engine, so it is taken only on request."""
     covered = index_of(status.snapshot)
     is_running = not status.stopped and status.full_disk is None
-    has_space = status.free_bytes is None or status.free_bytes >= _SNAPSHOT_SPACE_MIN_BYTES
-    coverable = index_of(status.applied) if is_running and (has_space or wants_snapshot) else covered
+    coverable = index_of(status.applied) if is_running and (_has_space(status) or wants_snapshot) else covered
     return Extent(typed_upto=upto, purged=index_of(status.purged), covered=covered, coverable=coverable)
+
+
+def _has_space(status: NodeStatus) -> bool:
+    return status.free_bytes is None or status.free_bytes >= _SNAPSHOT_SPACE_MIN_BYTES
+
+
+def _automatic_upto(session: Session, status: NodeStatus) -> int:
+    """Return the last entry that a node may purge by itself after the snapshot in `status`.
+
+    The node keeps a number of entries, unless they exceed its limit in bytes. If that is uncertain, none count as kept.
+    """
+    if status.can_keep_log:
+        return 0
+    reply = session.engine.settings([status.node_id])[status.node_id]
+    settings = reply.settings if isinstance(reply, NodeSettings) else {}
+    kept_entries = settings.get("raft.max_in_snapshot_log_to_keep")
+    kept_bytes = settings.get("raft.max_in_snapshot_log_bytes_to_keep")
+    is_within_bytes = isinstance(kept_bytes, int) and status.log_bytes is not None and status.log_bytes <= kept_bytes
+    covered = index_of(status.snapshot)
+    return covered - kept_entries if isinstance(kept_entries, int) and is_within_bytes else covered
 
 
 def _takes_snapshot(extent: Extent, *, is_requested: bool, may_offer: bool) -> bool:
@@ -173,7 +219,15 @@ def _left_behind(observed: Observation, status: NodeStatus, extent: Extent) -> l
     log_ends = {other: target.matching for other, target in (status.replication or {}).items()}
     if observed.leader is None and any(one.full_disk is not None for one in observed.statuses):  # this node may lead next
         log_ends = {one.node_id: one.last_log for one in observed.statuses if one.last_log is not None}
-    return [other for other, end in log_ends.items() if index_of(end) < extent.reachable_upto]
+    return [other for other, end in log_ends.items() if index_of(end) < extent.deleted_upto]
+
+
+def _serves(observed: Observation, status: NodeStatus, committed: int) -> bool:
+    """Return whether a node is up, and has applied the entries up to `committed` and an entry of the present leader."""
+    applied = status.applied
+    if observed.leader is None or applied is None or not observed.is_up(status.node_id):
+        return False
+    return applied.index >= committed and applied.term == observed.leader.term
 
 
 # -- wording ---------------------------------------------------------------------------------------
@@ -189,12 +243,33 @@ def _named_limit(extent: Extent, *, strict: bool) -> str:
     return f"entry {extent.reachable_upto}"
 
 
-def _steps(observed: Observation, status: NodeStatus, extent: Extent) -> list[str]:
-    node = status.node_id
+def _to_take_snapshot(session: Session, node: int) -> Advice:
+    """Return how to get a snapshot first. The step of a runbook has no option for that."""
+    if session.typed is None or session.command != "purge-log":
+        return Advice("first run", Command("trigger snapshot", node=node))
+    return second_try.completed(session.typed, "to take a snapshot first", {"snapshot": True})
+
+
+def _overrun_warning(status: NodeStatus, extent: Extent, behind: Sequence[int]) -> list[Finding]:
+    """Warn if an older node purges beyond the request. Unlike the steps of a plan, a warning also reaches a script."""
+    if extent.deleted_upto == extent.reachable_upto:
+        return []
+    measured = (
+        f"node {status.node_id} runs {status.version}, which purges by itself after a snapshot, "
+        f"so entries up to {extent.deleted_upto} may be deleted, and more if clients write"
+    )
+    if behind:
+        measured += f"; {node_list(behind)} may then need a snapshot"
+    return [warning("ends-at-upto", measured, f"version 0.9.0 or later, to end at {extent.reachable_upto}")]
+
+
+def _steps(node: int, extent: Extent, behind: Sequence[int]) -> list[str]:
     if extent.is_done:
         return [f"node {node}: already purged up to {extent.purged}; only spare files of the log are deleted"]
     steps = [f"node {node}: {_deletion(extent)}"]
-    if behind := _left_behind(observed, status, extent):
+    if extent.deleted_upto > extent.reachable_upto:
+        steps.append(f"node {node}: its automatic purge may delete entries up to {extent.deleted_upto}")
+    if behind:
         steps.append(f"{node_list(behind, 'still needs', 'still need')} these entries and will receive a snapshot instead")
     return steps
 
@@ -219,14 +294,9 @@ def _how_to_purge_more(extent: Extent) -> list[str]:
     return [f"add --snapshot to purge up to {extent.after_snapshot.reachable_upto}"] if extent.gains_by_snapshot else []
 
 
-def _result(reply: ActionReply, extent: Extent, sent_upto: int) -> str:
-    """Return the node's report of a purge up to `sent_upto`, with the facts that the report lacks."""
-    if not reply.observed:
-        return reply.detail
-    detail = reply.detail
-    if sent_upto < extent.wanted_upto:
-        detail += _shortfall(extent)
-    return "; ".join([detail, _freed(reply), *_how_to_purge_more(extent)])
+def _result(extent: Extent, report: str, *facts: str) -> str:
+    """Return the report of a purge, with further facts, and with what the purge has left undone."""
+    return "; ".join([report + _shortfall(extent), *facts, *_how_to_purge_more(extent)])
 
 
 def _freed(reply: ActionReply) -> str:

@@ -91,13 +91,14 @@ def heartbeat(session: Session, observed: Observation) -> Action:
     )
 
 
-def snapshot(session: Session, observed: Observation, node: int) -> Action:
+def snapshot(session: Session, observed: Observation, node: int, *, keep_log: bool = False) -> Action:
+    """Take a snapshot. With `keep_log`, the node leaves out the automatic purge that follows a snapshot."""
     before = reachable_status(observed, node)
     applied = index_of(before.applied)
 
     def send() -> ActionReply:
         with explaining_blank(observed, before):
-            return session.engine.snapshot(node, wait_s=wait_s(session))
+            return session.engine.snapshot(node, keep_log=keep_log, wait_s=wait_s(session))
 
     def seen(after: Observation) -> str | None:
         status = after.status(node)
@@ -109,6 +110,9 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         status = after.status(node)
         return status is not None and status.building_snapshot
 
+    steps = [f"node {node} takes a snapshot of all applied entries (now up to entry {applied})"]
+    if not keep_log:
+        steps.append(f"node {node} then purges its log by its settings, as after an automatic snapshot")
     return Action(
         name="snapshot",
         what=f"take a snapshot on node {node} of cluster {observed.cluster}",
@@ -121,7 +125,7 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         works=is_building,
         has_work=seen(observed) is None,
         findings=snapshot_rules(observed, before) if session.flags.dry_run else (),  # otherwise the node decides
-        steps=[f"node {node} takes a snapshot of all applied entries (now up to entry {applied})"],
+        steps=steps,
     )
 
 

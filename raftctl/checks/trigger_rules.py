@@ -365,13 +365,13 @@ def _no_data_finding(observed: Observation, status: NodeStatus) -> Finding:
 
 
 def purge_rules(
-    observed: Observation, status: NodeStatus, upto: int, *, strict: bool, everywhere: bool = False
+    observed: Observation, status: NodeStatus, upto: int, *, strict: bool, take_snapshot: Advice
 ) -> list[Finding]:
     """Return the rules that check whether a snapshot covers the entries to delete.
 
     Args:
         strict: The snapshot must reach `upto`. Otherwise any snapshot will do, and the purge stops at its end.
-        everywhere: The command is for all nodes, so the snapshot that is advised is for all nodes too.
+        take_snapshot: How to get a snapshot from a running engine.
     """
     node = status.node_id
     snapshot_end = index_of(status.snapshot)
@@ -385,11 +385,12 @@ def purge_rules(
         return [finding("snapshot-covers", False, measured, "a snapshot", hint=hint)]
 
     measured = f"the snapshot of node {node} ends at {snapshot_end}" if snapshot_end else f"node {node} has no snapshot"
+    if not _engine_runs(status):
+        take_snapshot = Advice("the node's engine is not running", see("doctor"))
     if strict:
-        hint = _to_purge_strictly(status, upto, everywhere=everywhere)
+        hint = _to_purge_strictly(status, upto, take_snapshot)
         return [finding("snapshot-covers", upto <= snapshot_end, measured, f"a snapshot up to {upto} (--strict)", hint=hint)]
-    hint = _to_take_snapshot(status, everywhere=everywhere)
-    return [finding("snapshot-covers", snapshot_end > 0, measured, "a snapshot", hint=hint)]
+    return [finding("snapshot-covers", snapshot_end > 0, measured, "a snapshot", hint=take_snapshot)]
 
 
 def _frees_space(status: NodeStatus, disk: FullDisk) -> Finding:
@@ -416,14 +417,7 @@ def _engine_runs(status: NodeStatus) -> bool:
     return not status.stopped and status.fatal is None
 
 
-def _to_take_snapshot(status: NodeStatus, *, everywhere: bool) -> Advice:
-    if not _engine_runs(status):
-        return Advice("the node's engine is not running", see("doctor"))
-    take = Command("trigger snapshot", all=everywhere, node=None if everywhere else status.node_id)
-    return Advice("add --snapshot, or first run", take)
-
-
-def _to_purge_strictly(status: NodeStatus, upto: int, *, everywhere: bool) -> Advice:
+def _to_purge_strictly(status: NodeStatus, upto: int, take_snapshot: Advice) -> Advice:
     """Return what to do if --strict is given and the snapshot ends before `upto`."""
     if status.full_disk is not None:
         return Advice("leave out --strict, because a stopped engine takes no snapshot")
@@ -432,7 +426,6 @@ def _to_purge_strictly(status: NodeStatus, upto: int, *, everywhere: bool) -> Ad
         return Advice(
             f"node {status.node_id} has applied only {applied} entries, so no snapshot can cover more; leave out --strict"
         )
-    take_snapshot = _to_take_snapshot(status, everywhere=everywhere)
     snapshot_end = index_of(status.snapshot)
     can_purge_in_part = snapshot_end > index_of(status.purged) and _engine_runs(status)
     if can_purge_in_part:

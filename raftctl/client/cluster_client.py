@@ -196,8 +196,8 @@ class HttpClusterClient:
     def heartbeat(self, *, wait_s: float) -> models.ActionReply:
         return self._act_on_leader("/v1/trigger/heartbeat", {}, None, wait_s)
 
-    def snapshot(self, node: int, *, wait_s: float) -> models.ActionReply:
-        return self._act(node, "/v1/trigger/snapshot", {}, None, wait_s)
+    def snapshot(self, node: int, *, keep_log: bool = False, wait_s: float) -> models.ActionReply:
+        return self._act(node, "/v1/trigger/snapshot", {"keep_log": True} if keep_log else {}, None, wait_s)
 
     def purge_log(self, node: int, upto: int, *, strict: bool, expect: Expect | None, wait_s: float) -> models.ActionReply:
         return self._act(node, "/v1/trigger/purge-log", {"upto": upto, "strict": strict}, expect, wait_s)

@@ -471,6 +471,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         return not self._is_before("0.8")
 
     @property
+    def can_keep_log(self) -> bool:
+        """Whether the node's version can take a snapshot without purging its log afterwards."""
+        return not self._is_before("0.9")
+
+    @property
     def knows_early_copies(self) -> bool:
         """Whether the node's version can send or fetch the leader's database before a wipe."""
         return not self._is_before("0.7")

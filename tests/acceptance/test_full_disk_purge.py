@@ -89,8 +89,7 @@ def test_a_follower_whose_disk_another_program_has_filled_returns(on_disks, kind
 
     wait_until(has_stopped, "the engine stops")
     cluster.raftctl(*PURGE, "--node", "1")
-    # The purge may meet the engine during one of its own retries. If that one fails, the next one finds the space.
-    wait_until(lambda: node.get("after").is_success, "the node serves")
+    assert node.get("after").is_success
     assert_all_is_back(cluster)
 
 

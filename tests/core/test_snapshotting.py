@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from raft_engine.config import Config
 from raft_engine.core.commands import BuildSnapshot, PurgeLog
@@ -94,6 +95,34 @@ def test_a_second_build_at_the_same_index_is_harmless():
 
 def test_every_new_snapshot_lets_the_policy_purge():
     assert [PurgeLog] == [type(command) for command in node_with().do(SnapshotBuilt(meta(3, 5)))]
+
+
+def keeping_log(node: Node, wait_ms: float = 1000.0) -> Node:
+    node.do(SnapshotRequested(node.ticket(), wait_ms, keeps_log=True))
+    return node
+
+
+def purges(commands) -> bool:
+    return any(type(command) is PurgeLog for command in commands)
+
+
+@pytest.mark.parametrize("wait_ms", [0.0, 1000.0])
+def test_a_request_keeps_the_log_until_the_next_snapshot(wait_ms):
+    node = keeping_log(node_with(), wait_ms)
+    assert [purges(node.do(SnapshotBuilt(meta(3, index)))) for index in (5, 5)] == [False, True]
+
+
+def test_a_request_during_a_build_keeps_the_log_after_both_builds():
+    node = node_with()
+    node.state.building_snapshot = True
+    keeping_log(node)
+    assert [purges(node.do(SnapshotBuilt(meta(3, index)))) for index in (4, 5, 5)] == [False, False, True]
+
+
+def test_a_purge_that_waited_for_a_target_does_not_take_the_kept_log():
+    node = keeping_log(node_with())
+    node.state.keeps_entries_for_targets = True
+    assert not purges([*node.do(SnapshotBuilt(meta(3, 5))), *node.do(Ticked())])
 
 
 def building_every(entries: int) -> Node:

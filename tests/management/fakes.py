@@ -18,6 +18,7 @@ from raft_engine.kv.recent import ChangeWindow
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.lifecycle.early_copy import CopyProgress
+from raft_engine.lifecycle.retries import Pauses
 from raft_engine.lifecycle.uploaded_backup import Received
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.protocol.access import Security
@@ -288,6 +289,7 @@ class FakeNode:
 
     def __init__(self) -> None:
         self.member = self
+        self.pauses = Pauses()
         self.early_copy = NoEarlyCopy()
         self.bootstrap_state = BootstrapState.STARTED
         self.advertised = address(1)

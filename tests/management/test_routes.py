@@ -386,7 +386,8 @@ TRIGGERS = [
 async def test_a_trigger_is_passed_on_and_answered_with_what_happened(node, client, path, body, name, arguments, requested):
     node.raft.trigger.outcome = TriggerOutcome(True, True, "snapshot ends at 1180", {"upto": 1180})
     reply = await client.post(f"/v1/trigger/{path}", json=body)
-    assert [(name, arguments, {"wait_s": 5.0, "expect": NOTHING_EXPECTED})] == node.raft.trigger.calls
+    options = {"wait_s": 5.0, "expect": NOTHING_EXPECTED} | ({"keep_log": False} if name == "snapshot" else {})
+    assert [(name, arguments, options)] == node.raft.trigger.calls
     assert reply.status_code == 200
     assert {
         "action": name,

@@ -369,6 +369,10 @@ class FakeCluster:
     def _purge_log(self, node: int, body: Json) -> httpx.Response:
         upto = min(body["upto"], self.nodes[node]["snapshot"]["index"])
         self.nodes[node]["purged"] = log_id(upto)
+        if self.nodes[node].pop("full_disk", None):
+            self.nodes[node] |= {"state": "follower", "fatal": None}
+            if sum(self.nodes[voter]["state"] != "shutdown" for voter in self.voters) > len(self.voters) / 2:
+                self.elect(self.leader or node, self.nodes[node]["term"])
         return self.done(node, "purge_log", f"purged up to {upto}", upto=upto)
 
     def _transfer_leader(self, node: int, body: Json) -> httpx.Response:

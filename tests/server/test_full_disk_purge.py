@@ -95,6 +95,26 @@ async def test_the_purge_outlasts_its_request_and_ends_at_the_index(app):
     await until(lambda: app.node.raft and app.node.raft.metrics().purged.index == 7)
 
 
+async def test_an_engine_that_fails_after_a_purge_starts_again_after_the_shortest_pause(app):
+    app.node.member.pauses.next_s()
+    await app.purge()
+    assert app.node.member.pauses.next_s() == retries.PAUSE_MIN_S
+
+
+@pytest.mark.parametrize("body", [{}, {"keep_log": True}])
+async def test_a_snapshot_keeps_the_log_on_request(tmp_path, body):
+    files = Files(tmp_path, bootstrap=True, raft={"max_in_snapshot_log_to_keep": 0})
+    async with (
+        running(files, 1) as [node],
+        httpx.AsyncClient(base_url=files.addresses[1].management, trust_env=False) as http,
+    ):
+        await until(lambda: node.raft and node.raft.is_leader)
+        await node.raft.client_write(encode_put(b"key", ONE))
+        await http.post("/v1/trigger/snapshot", json=body, timeout=60)
+        reply = await http.post("/v1/trigger/purge-log", json={"upto": 1}, timeout=60)
+        assert (reply.json()["effective"]["upto"] == 1) == bool(body)
+
+
 async def test_a_drained_node_stays_drained(app):
     app.raft.enable(elect=False)
     await app.raft.barrier()

@@ -229,6 +229,12 @@ class ElectRequest(Mutation, frozen=True, kw_only=True):
     pre_vote: bool = True
 
 
+class SnapshotRequest(Mutation, frozen=True, kw_only=True):
+    """A request for a snapshot. With `keep_log`, no automatic purge follows that snapshot."""
+
+    keep_log: bool = False
+
+
 class PurgeLogRequest(Mutation, frozen=True, kw_only=True):
     """A request to purge the log up to and including `upto`. If the snapshot ends earlier, the
     purge stops there, or is refused with `strict`.

@@ -52,9 +52,9 @@ async def heartbeat(call: Call) -> Reply:
     "Take a snapshot that covers everything applied now.",
     codes=("snapshot_deferred", *ANY_NODE),
 )
-async def snapshot(call: Call) -> Reply:
-    outcome = await call.context.raft().trigger.snapshot(wait_s=call.wait_s, expect=call.expect)
-    return acted(call, "snapshot", {}, outcome)
+async def snapshot(call: Call, body: schema.SnapshotRequest) -> Reply:
+    outcome = await call.context.raft().trigger.snapshot(keep_log=body.keep_log, wait_s=call.wait_s, expect=call.expect)
+    return acted(call, "snapshot", {"keep_log": True} if body.keep_log else {}, outcome)
 
 
 @routes.action(
@@ -65,6 +65,7 @@ async def snapshot(call: Call) -> Reply:
     codes=("no_snapshot", "beyond_snapshot", "storage_failed", *ANY_NODE),
 )
 async def purge_log(call: Call, body: schema.PurgeLogRequest) -> Reply:
+    call.context.node.member.pauses.reset()  # an engine that fails during the purge finds its space at the next start
     try:
         trigger = call.context.raft().trigger
         outcome = await trigger.purge_log(LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect)

@@ -13,7 +13,7 @@ from raftctl.actions.action import Action, LeftOut
 from raftctl.actions.etcd import election as etcd_election
 from raftctl.actions.perform import default_node_with_warning, offer_to_script, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
-from raftctl.advice import Advice, Command, see
+from raftctl.advice import Advice, Command, TypedCommand, see
 from raftctl.checks.findings import Finding, enforce
 from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.preferred_leader import preference
@@ -194,7 +194,7 @@ def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = 
     observed, chosen = _observe_and_choose(session, node, everywhere=everywhere)
     actions = [triggers.snapshot(session, observed, one) for one in chosen]
     if everywhere:
-        _perform_on_all(session, observed, actions, Command("trigger snapshot"))
+        _perform_on_all(session, observed, actions, _with_dry_run(session, Command("trigger snapshot")))
     else:
         perform(session, actions)
 
@@ -230,17 +230,16 @@ def purge_log(
     This frees disk space, even on a full disk. On a terminal, raftctl offers to take a snapshot first if necessary.
     You can leave out the word --upto before the index.
     """
-    example = Command("purge-log", upto="snapshot", node=node, all=everywhere, strict=strict, snapshot=snapshots)
     # The bare argument `word` stands in for one of two options.
     if upto is None:  # `purge-log 1200` means `--upto 1200`
-        upto = _word_as_upto(session, word, example)
+        upto = _word_as_upto(session, word)
     elif word is not None:  # `purge-log 3 --upto 1200` means `--node 3`
         node = _word_as_node(session, word, node_of_option=node)
     index = None if upto == "snapshot" else int(upto)
     offers_snapshot = is_interactive(session.settings)
     observed, chosen = _observe_and_choose(session, node, everywhere=everywhere, on_full_disks=True)
     is_default_node = node is None and not everywhere
-    plan = partial(purge.purge_log, session, observed, upto=index, strict=strict, everywhere=everywhere)
+    plan = partial(purge.purge_log, session, observed, upto=index, strict=strict)
     actions = [plan(one, snapshots=snapshots, offers=offers_snapshot) for one in chosen]
     if not snapshots and not offers_snapshot:
         served = [one for one in chosen if not everywhere or observed.is_up(one)]  # --all skips a node that is down
@@ -250,8 +249,8 @@ def purge_log(
             )
     if everywhere:
         _check_any_disk_gains(session, observed, actions)
-        for_skipped_node = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
-        _perform_on_all(session, observed, actions, for_skipped_node, strict=strict)
+        typed = session.typed or Command("purge-log", upto=upto)  # a fix of doctor was not typed
+        _perform_on_all(session, observed, actions, typed.with_options(all=False), strict=strict)
     else:
         perform(session, actions)
     if sys.stderr.isatty() and not session.flags.dry_run:
@@ -276,33 +275,34 @@ def _word_as_node(session: Session, word: str, *, node_of_option: int | None) ->
     return node
 
 
-def _word_as_upto(session: Session, word: str | None, example: Command) -> str:
-    """Return the bare argument of `purge-log` as a value of `--upto`. `example` is the command for an invalid word.
+def _word_as_upto(session: Session, word: str | None) -> str:
+    """Return the bare argument of `purge-log` as a value of `--upto`.
 
     Raises:
         CtlError: `usage` if the word is missing or no limit; `not_supported` on etcd, where no limit would help.
     """
     if session.settings.engine is Engine.ETCD:
         raise CtlError("not_supported", "purge-log does not work on etcd", hint=instead_on_etcd("purge-log"))
+    assert session.typed is not None, "a fix of doctor names its limit"
+    _ = session.settings.endpoints_if_any  # raises if they are invalid, because the command would be printed without them
     give_index = "give the index of the last entry to delete"
     if word is None:
-        raise usage("missing option --upto", Advice(give_index, _to_purge_whole_log(session)))
+        raise usage("missing option --upto", Advice(give_index, _to_purge_whole_log(session, session.typed)))
     try:
         return _upto(word)
     except ValueError as error:
-        raise usage(f"invalid index: {error}", Advice(give_index, "or", _with_dry_run(session, example))) from error
+        up_to_snapshot = second_try.completed(session.typed.without_arguments(), "or", {"upto": "snapshot"})
+        raise usage(f"invalid index: {error}", Advice(give_index, up_to_snapshot)) from error
 
 
-def _to_purge_whole_log(session: Session) -> Advice:
+def _to_purge_whole_log(session: Session, typed: TypedCommand) -> Advice:
     """Return the second try of a `purge-log` without a limit. A script also gets what a person would be asked for."""
-    assert session.typed is not None, "a fix of doctor names its limit"
-    _ = session.settings.endpoints_if_any  # raises if they are invalid, because the command would be printed without them
     options: dict[str, object] = {"upto": "snapshot"}
     if not is_interactive(session.settings):
         options["snapshot"] = True
         if not session.flags.dry_run:
             options |= missing_options(session.settings, Tier.MODERATE, cluster="")
-    return second_try.completed(session.typed, "or", options)
+    return second_try.completed(typed, "or", options)
 
 
 def _note_kept_space(session: Session, observed: Observation, purges: Sequence[Action], *, is_default_node: bool) -> None:
@@ -342,13 +342,12 @@ def _with_dry_run(session: Session, command: Command) -> Command:
 
 
 def _perform_on_all(
-    session: Session, observed: Observation, actions: Sequence[Action], for_skipped_node: Command, *, strict: bool = False
+    session: Session, observed: Observation, actions: Sequence[Action], suggestion: Command, *, strict: bool = False
 ) -> None:
     """Carry out the actions on the nodes that are fit for them, and report the other members as skipped.
 
-    `for_skipped_node` is the command to suggest for a skipped member.
+    `suggestion` is the command to suggest for a skipped member.
     """
-    suggestion = _with_dry_run(session, for_skipped_node)
     nodes_with_action = {one.node for one in actions}
     unfit = [one for one in triggers.left_out(observed, suggestion) if one.node not in nodes_with_action]
 

@@ -17,7 +17,7 @@ from raftctl.advice import Command
 from raftctl.checks.findings import Finding, refusal
 from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.trigger_rules import has_working_leader, how_to_elect, why_catching_up, without_data
-from raftctl.cluster.models import ActionReply, NodeStatus
+from raftctl.cluster.models import ActionReply, NodeSettings, NodeStatus
 from raftctl.cluster.observation import NO_TIME, NodeError, NodeReport, Observation
 from raftctl.config.settings import Flags
 from raftctl.errors import CtlError
@@ -74,10 +74,11 @@ def session(**flags: bool) -> SimpleNamespace:
     """Return a session that has time to spare, and whose client only notes its calls."""
     client = mock.Mock()
     client.purge_log.return_value = ActionReply(action="purge_log", node=1)
+    client.settings.return_value = {1: NodeSettings({}, ())}
     deadline = SimpleNamespace(server_wait_s=lambda most_s: most_s)
     settings = SimpleNamespace(flags=Flags(**flags), may_ask=False)
     return SimpleNamespace(
-        flags=settings.flags, settings=settings, explains=True, deadline=deadline, client=client, engine=client
+        typed=None, flags=settings.flags, settings=settings, explains=True, deadline=deadline, client=client, engine=client
     )
 
 
@@ -362,10 +363,10 @@ def test_a_node_without_data_has_its_reason_and_remedy(observed, words, advised)
 # -- purge -----------------------------------------------------------------------------------------
 
 
-def purge(upto: int | None, *, strict: bool = False, snapshots: bool = False, everywhere: bool = False, **status) -> Action:
+def purge(upto: int | None, *, strict: bool = False, snapshots: bool = False, **status) -> Action:
     """Plan a purge on the leader."""
     observed = poll({1: status})
-    return purge_log(session(), observed, 1, upto, strict=strict, snapshots=snapshots, everywhere=everywhere)
+    return purge_log(session(), observed, 1, upto, strict=strict, snapshots=snapshots)
 
 
 @pytest.mark.parametrize(
@@ -417,8 +418,8 @@ def test_a_snapshot_of_one_entry_lets_that_entry_be_purged():
     assert purge(None, snapshot=log_id(1)).requested.upto == 1
 
 
-@pytest.mark.parametrize(("snapshots", "sent"), [(False, 999), (True, 100)])
-def test_only_a_purge_after_a_new_snapshot_is_sent_with_the_planned_limit(snapshots, sent):
+@pytest.mark.parametrize(("snapshots", "sent"), [(False, 50), (True, 100)])
+def test_a_purge_is_sent_with_the_planned_limit(snapshots, sent):
     mine = session()
     purge_log(mine, poll(), 1, 999, strict=False, snapshots=snapshots).send()
     assert mine.engine.purge_log.call_args.args == (1, sent)
@@ -459,7 +460,6 @@ def test_a_refused_purge_says_where_the_snapshot_ends(snapshot, words):
     ("given", "advised"),
     [
         ({}, Command("trigger snapshot", node=1)),
-        ({"everywhere": True}, Command("trigger snapshot", all=True)),
         (STOPPED, Command("doctor")),
         ({"fatal": "disk full"}, Command("doctor")),
     ],
@@ -481,12 +481,12 @@ def test_an_observed_purge_says_if_it_was_cut(upto, is_cut):
     assert ("up to 50" in seen, "asked" in seen) == (True, is_cut)
 
 
-@pytest.mark.parametrize(("snapshots", "adds_remark"), [(False, False), (True, True)])
-def test_a_report_says_what_was_asked_only_if_the_node_was_sent_a_lower_limit(snapshots, adds_remark):
+@pytest.mark.parametrize("snapshots", [False, True])
+def test_a_report_says_what_was_asked(snapshots):
     mine = session()
     mine.engine.purge_log.return_value = ActionReply(action="purge_log", node=1, observed=True, detail="purged")
     detail = purge_log(mine, poll(), 1, 999, strict=False, snapshots=snapshots).send().detail
-    assert (detail.startswith("purged"), "asked for 999" in detail) == (True, adds_remark)
+    assert (detail.startswith("purged"), "asked for 999" in detail) == (True, True)
 
 
 def full_disk(purgeable_bytes: int | None = 300) -> dict:
@@ -511,6 +511,24 @@ def test_a_purge_starts_only_an_engine_that_a_full_disk_has_stopped(status, star
 )
 def test_only_a_purge_on_a_full_disk_waits_for_the_engine(before, after, is_seen):
     assert bool(purge(50, **before).seen(poll({1: after | {"purged": log_id(50)}}))) is is_seen
+
+
+@pytest.mark.parametrize("before", [full_disk(), {"free_bytes": 0}])
+@pytest.mark.parametrize(
+    ("after", "leader", "is_seen"),
+    [({}, 1, True), ({"applied": log_id(99)}, 1, False), ({"applied": log_id(100, term=1)}, 1, False), ({}, None, False)],
+)
+def test_on_a_full_disk_a_purge_waits_until_the_engine_serves(before, after, leader, is_seen):
+    mine = session()
+    mine.engine.purge_log.return_value = ActionReply(action="purge_log", node=2, observed=True, detail="started")
+    action = purge_log(mine, poll({2: before}), 2, 50, strict=False)
+    assert not action.send().observed
+    assert ("started" in (action.seen(poll({2: after | {"purged": log_id(50)}}, leader=leader)) or "")) is is_seen
+
+
+def test_a_purge_on_a_full_disk_does_not_wait_for_the_purges_of_a_quorum():
+    after = poll({1: {"purged": log_id(50)}, 2: full_disk(), 3: full_disk()}, leader=None)
+    assert "quorum" in purge(50, **full_disk()).seen(after)
 
 
 def test_the_report_of_a_purge_on_a_full_disk_says_what_was_asked():

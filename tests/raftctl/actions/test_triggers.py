@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 
 import httpx
 import pytest
@@ -205,7 +206,6 @@ def test_elect_on_the_leader_changes_nothing_and_says_so(cluster, raftctl):
 
 
 def test_a_purge_says_what_was_asked_when_it_is_cut(cluster, raftctl):
-    cluster.answers("/v1/trigger/purge-log", cluster.done(1, "purge_log", "purged up to 50 (asked for 70)"))
     assert "asked for 70" in raftctl("purge-log --upto 70 --yes").out
 
 
@@ -215,7 +215,7 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
     assert ["snapshot-covers"] == error["rule_ids"]
     assert "entry 70" in error["message"]
     assert error["measured"]["snapshot-covers"] == {"measured": "node 1 has no snapshot", "threshold": "a snapshot"}
-    assert "raftctl trigger snapshot --node 1" in error["hint"]
+    assert " ".join(error["hint_commands"][0]) == "raftctl purge-log --upto 70 -o json --yes --snapshot"
     assert [] == cluster.mutations
 
 
@@ -229,14 +229,39 @@ def test_a_purge_up_to_a_missing_snapshot_names_no_entry(cluster, raftctl):
     [
         (
             70,
-            "add --snapshot, or first run: raftctl trigger snapshot --node 1; without --strict, the log is purged up to entry 50",
+            "without --strict, the log is purged up to entry 50",
         ),
         (1000, "node 1 has applied only 100 entries, so no snapshot can cover more; leave out --strict"),
     ],
 )
 def test_a_strict_purge_beyond_the_snapshot_says_what_would_help(cluster, raftctl, upto, hint):
-    assert raftctl(f"purge-log --upto {upto} --strict --yes -o json", code=5).error["hint"].endswith(hint)
+    assert hint in raftctl(f"purge-log --upto {upto} --strict --yes -o json", code=5).error["hint"]
     assert [] == cluster.mutations
+
+
+SETTINGS = {"raft.max_in_snapshot_log_to_keep": 10, "raft.max_in_snapshot_log_bytes_to_keep": 1000}
+
+
+@pytest.mark.parametrize(
+    ("version", "log_bytes", "upto", "end"),
+    [("0.9.0", 1001, 60, 60), ("0.8.0", 1000, 60, 90), ("0.8.0", 1001, 60, 100), ("0.8.0", 1000, 95, 95)],
+)
+def test_a_purge_after_a_snapshot_ends_at_its_limit_or_warns_of_its_end(cluster, raftctl, version, log_bytes, upto, end):
+    cluster.nodes[1] |= {"version": version, "log_bytes": log_bytes}
+    cluster.settings[1] = {"settings": SETTINGS}
+    cluster.target(3)["matching"] = log_id(upto)
+    line = f"purge-log --upto {upto} --snapshot -o json"
+    explained = raftctl(f"explain {line}").data
+    warnings = raftctl(f"{line} --yes").document["warnings"]
+    assert [one["to"] for one in explained["data_to_send"]] == [3] * (end > upto)
+    assert [mentions(one, f"up to {end}", "node 3") for one in warnings] == [True] * (end > upto)
+    assert cluster.mutations[0][-1] == ({"keep_log": True} if version == "0.9.0" else {})
+
+
+def test_a_skipped_node_is_advised_the_typed_line(cluster, raftctl):
+    cluster.nodes[3]["state"] = "shutdown"
+    advised = "raftctl purge-log 70 --snapshot --timeout 9s --yes --node 3"
+    assert advised in raftctl("purge-log 70 --all --snapshot --timeout 9s --yes", code=10).err
 
 
 LATER = {"snapshot": "trigger snapshot --node 3", "purge-log --upto 40 --yes": "purge-log --upto 40 --yes --node 3"}
@@ -268,7 +293,7 @@ def test_all_reports_the_omitted_node_to_scripts_too(without_3, raftctl, line):
     document = raftctl(f"{line} --all -o json", code=10).document
     assert [(1, True), (2, True), (3, False)] == [(row["node"], row["observed"]) for row in document["data"]["items"]]
     (warning,) = document["warnings"]
-    assert LATER[line] in warning
+    assert LATER[line] in warning.replace(" -o json", "")
     assert raftctl(f"{line} --all -o name", code=10).out.split() == ["1", "2"]
 
 
@@ -276,7 +301,7 @@ def test_all_reports_the_omitted_node_to_scripts_too(without_3, raftctl, line):
 @pytest.mark.parametrize("reading", ["{} --dry-run", "explain {}"])
 def test_a_plan_for_all_warns_of_the_node_that_would_be_left_out(without_3, raftctl, line, reading):
     result = raftctl(reading.format(f"{line} --all"))
-    assert f"raftctl {LATER[line]}".replace("--node", "--dry-run --node") in result.err
+    assert re.search("once it is ready: raftctl (explain .*|.* --dry-run) --node 3", result.err)
     assert [] == without_3.mutations
 
 
@@ -399,7 +424,7 @@ def test_an_unknown_rule_cannot_be_overridden(cluster, raftctl):
 def test_a_purge_without_a_snapshot_sends_to_one_only_where_it_can_be_made(cluster, raftctl, stopped):
     cluster.nodes[2].update(snapshot=None, **({"state": "shutdown", "fatal": "ENOSPC"} if stopped else {}))
     hint = raftctl("purge-log --upto 5 --node 2 --yes -o json", code=5).error["hint"]
-    assert mentions(hint, "--snapshot", "raftctl trigger snapshot --node 2") is not stopped
+    assert mentions(hint, "--node 2", "--snapshot") is not stopped
     assert ("raftctl doctor" in hint) is stopped
 
 

@@ -186,7 +186,10 @@ def test_purging_what_is_purged_asks_nothing(cluster, raftctl):
 
 def test_purging_all_without_snapshots_advises_snapshots_of_all(cluster, raftctl):
     cluster.nodes[1]["snapshot"] = None
-    assert "raftctl trigger snapshot --all" in raftctl("purge-log --upto snapshot --all --yes", code=5).err
+    assert (
+        "raftctl purge-log --upto snapshot --all --yes --snapshot"
+        in raftctl("purge-log --upto snapshot --all --yes", code=5).err
+    )
 
 
 def test_a_node_that_is_down_has_no_lag_and_a_blank_one_is_no_learner(cluster, raftctl):
