@@ -467,7 +467,7 @@ class Nemesis:
         if is_purge:
             self._operators.ask(node, lambda ticket: PurgeLogRequested(ticket, upto, strict, 500.0))
         else:
-            self._operators.ask(node, lambda ticket: SnapshotRequested(ticket, 500.0, keeps_log=strict))
+            self._operators.ask(node, lambda ticket: SnapshotRequested(ticket, 500.0))
         self._simulation.note_fault(serial, "snapshot_and_purge", node.me, f" purge: {is_purge}")
 
     # -- operators, at bad moments -----------------------------------------------------------------
