@@ -22,7 +22,7 @@ fi
 "$uv" pip install --quiet --python "$home" --overrides "$home/versions.txt" --editable '.[etcd]' --group pytest
 
 "$home/bin/python" -m pytest -q --tier quick --tier slow \
-    tests/recipes/test_influence.py tests/recipes/test_influence_property.py tests/recipes/test_uses.py
+    tests/recipes/test_escapes.py tests/recipes/test_influence.py tests/recipes/test_influence_property.py tests/recipes/test_uses.py
 [ "${SLICE:-}" != bytecode ] || exit 0
 
 "$home/bin/python" -m pytest -q -n 4 --dist worksteal --tier quick --tier slow \

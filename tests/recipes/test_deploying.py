@@ -99,7 +99,9 @@ def shop(effect, tmp_path, monkeypatch):
     "effect", ["count(None, self)", "count(shop=self, order=None)", "helpers.note(self)", "repeat(self, 2)", "number(self)"]
 )
 def test_a_rollback_keeps_what_only_a_function_changes(shop):
-    cluster = MemoryCluster({1: shop.New, 2: shop.New})
+    cluster = MemoryCluster({1: shop.Old, 2: shop.Old})
+    for node in (1, 2):
+        cluster.restart(node, shop.New, None)
     app = cluster.client(shop.New)
     app.place()
     with pytest.raises(UnknownCall, match="prepare_deploy"):

@@ -23,7 +23,6 @@ HARMLESS = {
         "self.own += Level(x)",
         "self.own = +self.own + +x",
         "self.own += max(*xs) + min(x, *xs)",
-        "self.own += super().price(x) + Base.price(self, x)",
         "self.own += sum(map(len, s.splitlines())) + sum(filter(None, xs))",
         "self.own += sum(map(self.price, xs)) + sum(map(lambda y: 6 // y, xs))",
         "self.own += divmod(7, x)[0] + s.index('a') + x.bit_length() + math.isqrt(x) + 2**x",
@@ -316,12 +315,6 @@ def test_a_field_of_a_typed_dict_is_judged_by_its_annotation():
     assert not accepts("if self.own:\n self.own += order['count']")
 
 
-def test_super_is_judged_by_the_method_of_the_parent():
-    override = "def price(self, x) -> str: return ''"
-    assert is_harmless(machine("int", "self.own += super().price(x)", override))
-    assert not is_harmless(machine("str", "self.own += super().price(x)", override))
-
-
 def test_a_global_name_is_judged_by_its_object():
     assert not is_harmless(machine("int", "self.own = abs(self.own)", abs=checked))
     assert is_harmless(machine("int", "self.own = checked(self.own)", checked=abs))
@@ -344,48 +337,6 @@ def test_other_methods_count(member, harmless):
     assert harmless == is_harmless(machine("list[int]", "self.own.append(x)\nself.helper()\nself.own.pop()", member))
 
 
-class Quota:
-    def __init__(self, app):
-        self.app = app
-
-    def left(self):
-        return 3 - self.app.own
-
-    def unrelated(self):
-        return self.app.other
-
-
-@pytest.mark.parametrize(
-    ("result", "member", "harmless"),
-    [
-        ("getattr(self, 'own')", "", False),
-        ("getattr(self, s)", "", False),
-        ("vars(self)[s]", "", False),
-        ("self.__dict__['own']", "", False),
-        ("'{0.own}'.format(self)", "", False),
-        ("self.read()", "def read(self):\n match self:\n  case Base(own=1): return 1", False),
-        ("copy.copy(self).own", "", False),
-        ("self.read(self)", "def read(self, app): return app.own", False),
-        ("plain.own", "", True),
-        ("Quota(self).left()", "", False),
-        ("self.RULES[s](self)", "RULES = {'a': lambda app: app.own}", False),
-        ("len(self)", "def __len__(self): return self.own", False),
-        ("self.read(self)", "@staticmethod\ndef read(app): return app.own", False),
-        ("self.read()", "read = functools.partialmethod(lambda self, n: self.own + n, 1)", False),
-        ("getattr(self, 'other', 0)", "", True),
-        ("Quota(self).unrelated()", "", True),
-        ("super().price(sum(self.other + x for _ in xs))", "def __len__(self): return self.own", True),
-    ],
-)
-def test_an_indirect_read(result, member, harmless):
-    members = f"{member}\n@command\ndef count(self): self.own += 1"
-    assert harmless == is_harmless(machine("int", f"return {result}", members, Quota=Quota))
-
-
-def test_reflection_does_not_block_the_removal_of_a_retired_attribute():
-    assert is_harmless(machine("int", "return getattr(self, s)"))
-
-
 def test_a_failure_of_the_analysis_proves_nothing_and_stops_nothing(monkeypatch):
     class App(Replicated):
         count: int = 0
@@ -401,8 +352,9 @@ def test_a_failure_of_the_analysis_proves_nothing_and_stops_nothing(monkeypatch)
     assert {"count": ["add"]} == commands_reading(state, ["count", "retired"])
 
 
-def test_an_assignment_that_the_class_intercepts_is_not_proved():
-    assert not is_harmless(machine("int", "self.own -= x", "def __setattr__(self, name, value): checked(value)"))
+def test_the_present_value_of_another_attribute_counts_beside_its_annotation():
+    assert is_harmless(machine("int", "self.own += self.step", "step: int = 1"))
+    assert not is_harmless(machine("int", "self.own += self.step", "step: int = Debit.ONE"))
 
 
 def test_an_unlisted_instruction_spoils_the_proof_only_where_the_attribute_is_used():

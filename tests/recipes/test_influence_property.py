@@ -115,4 +115,4 @@ def test_an_accepted_command_has_the_same_outcomes_for_all_values(count, caplog)
 @pytest.mark.slow
 def test_every_python_accepts_the_same_commands():
     """If a rule or the grammar changes, record the new digest, and run `.ci/full python`."""
-    assert "b3dffad4956a" == hashlib.sha256(repr(accepted(range(400))).encode()).hexdigest()[:12]
+    assert "63458152233d" == hashlib.sha256(repr(accepted(range(400))).encode()).hexdigest()[:12]

@@ -67,7 +67,7 @@ def objection_to(module, cluster, needs=None):
 def test_a_flag_cannot_go_while_it_is_set_and_read(form, enabled):
     cluster, _ = in_use(*FEE, *form, enabled=enabled)
     for module in (without_flag(), version()):
-        assert enabled == ("has_fee, which the command book still reads on node 2" in objection_to(module, cluster))
+        assert enabled == ("has_fee, which the command book may still read on node 2" in objection_to(module, cluster))
 
 
 @pytest.mark.parametrize(
@@ -112,14 +112,14 @@ def test_an_attribute_that_affects_only_itself_goes_in_one_prepared_deploy():
 def test_a_quota_cannot_go_although_its_reader_also_changes_it():
     cluster, app = in_use(*QUOTA)
     later = version(("#methods", REFUND))
-    with pytest.raises(Rejected, match="recent, which the command book still reads"):
+    with pytest.raises(Rejected, match="recent, which the command book may still read"):
         prepare_deploy(app, later.Served)
-    assert "recent, which the command book still reads" in objection_to(later, cluster)
+    assert "recent, which the command book may still read" in objection_to(later, cluster)
 
 
 def test_an_attribute_cannot_go_if_the_line_that_writes_it_also_passes_it_on():
     cluster, _ = in_use(("#attribute", "last: int"), ("#effect", "self.last, self.price = self.last + 1, self.last"))
-    assert "last, which the command book still reads" in objection_to(version(), cluster)
+    assert "last, which the command book may still read" in objection_to(version(), cluster)
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_an_attribute_cannot_go_if_a_command_needs_its_items(attribute, effect, 
     cluster = MemoryCluster(dict.fromkeys((1, 2), module.Served))
     cluster.client(module.Served).offer("1A")
     cluster.client(module.Served).book(module.Booking(seat="1A"))
-    assert fails_without_its_data == ("sold, which the command book still reads" in objection_to(version(), cluster))
+    assert fails_without_its_data == ("sold, which the command book may still read" in objection_to(version(), cluster))
 
 
 def test_an_earlier_release_objects_if_it_runs_commands_that_change_the_attribute():

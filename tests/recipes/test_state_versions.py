@@ -78,7 +78,7 @@ def test_version_5_is_written_unchanged():
 
 
 def test_the_golden_log_and_state_of_version_5_give_the_same_state():
-    replayed, restored, state = make_rollback.Later(), make_rollback.Later(), make_rollback.STATE.read_bytes()
+    replayed, restored, state = make_rollback.later(), make_rollback.later(), make_rollback.STATE.read_bytes()
     for index, data in enumerate(msgspec.msgpack.decode(make_rollback.LOG.read_bytes()), start=1):
         replayed.apply([entry(1, index, data)])
     restored.restore([state], at(1, index))

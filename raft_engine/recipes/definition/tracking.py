@@ -491,6 +491,7 @@ def _watch_reads(cls: Any) -> set[str]:
                 tracker.note_read(name)
         return get_unwatched(machine, name)
 
+    cls._raft_replaced = {"__getattribute__": vars(cls).get("__getattribute__")}
     cls.__getattribute__ = watching
     return watched_names
 

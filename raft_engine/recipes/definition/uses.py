@@ -20,7 +20,7 @@ import inspect
 import textwrap
 from collections.abc import Iterator, Mapping
 from types import CodeType, FunctionType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple
 
 from raft_engine.recipes.definition.calls import Command, Method
 from raft_engine.recipes.values.kinds import SCALARS
@@ -70,13 +70,6 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
     return uses
 
 
-def used_in(code: CodeType, self_name: str) -> Uses:
-    """Find the uses of attributes in one function and its inner functions."""
-    uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set())
-    _note_uses([*_instructions(code)], self_name, uses)
-    return uses
-
-
 def _reachable_code(cls: type, only: str | None, *, deep: bool) -> Iterator[tuple[list[dis.Instruction], str]]:
     """Yield the instructions of the commands and of each function that they may call, with its name for `self`."""
     members = application_members(cls)
@@ -89,7 +82,7 @@ def _reachable_code(cls: type, only: str | None, *, deep: bool) -> Iterator[tupl
             continue
         searched.add(name)
         for member in members[name]:
-            functions = receivers_of(member) if deep else [(member, "self")]
+            functions = _receivers_of(member) if deep else [(member, "self")]
             for function, self_name in functions:
                 steps = [*_instructions(function)]
                 yield steps, self_name
@@ -97,11 +90,14 @@ def _reachable_code(cls: type, only: str | None, *, deep: bool) -> Iterator[tupl
 
 
 def application_members(cls: type) -> dict[str, list[Any]]:
-    """Return all definitions of each name in a class and its bases, except for those in raft_engine's classes."""
+    """Return all definitions of each name in the application's class and its bases.
+
+    In place of the hook that tracking.py installs, there is the class's own `__getattribute__`, or None.
+    """
     members: dict[str, list[Any]] = {}
     for base in cls.__mro__:
-        if not base.__module__.startswith("raft_engine."):
-            for name, member in vars(base).items():
+        if base not in (object, Generic) and not base.__module__.startswith("raft_engine."):
+            for name, member in (vars(base) | vars(base).get("_raft_replaced", {})).items():
                 members.setdefault(name, []).append(member)
     return members
 
@@ -111,7 +107,7 @@ def _accessed_names(steps: list[dis.Instruction]) -> list[str]:
     return [step.argval for step in steps if step.opname in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS, "LOAD_SUPER_ATTR")]
 
 
-def receivers_of(member: Any, variable: str = "self") -> list[tuple[Any, str]]:
+def _receivers_of(member: Any, variable: str = "self") -> list[tuple[Any, str]]:
     """Return a method and the global functions to which it passes `self`, at any depth, each with
     its name for that object. Calls are found only in functions that have source text.
     """

@@ -50,7 +50,7 @@ class _Conflict(NamedTuple):
     @property
     def use(self) -> str:
         """The words that follow "the attribute X, which" in a message."""
-        return "commands still use" if self.reader is None else f"the command {self.reader} still reads"
+        return "commands still use" if self.reader is None else f"the command {self.reader} may still read"
 
 
 def readers(state: State, among: Collection[str] | None = None) -> dict[str, list[str]]:
@@ -79,16 +79,19 @@ def commands_reading(state: State, names: Collection[str]) -> dict[str, list[str
 
 def _affected_by(state: State, name: str) -> list[str]:
     commands = sorted(state.interface.changes)  # a mapping whose keys are the names of the commands
+    tracker = state.tracker
     try:
-        subject = Subject(state.machine, state.types, state.tracker.used, name, state.tracker.first_value(name))
-        key = name, subject.summary, len(state.tracker.used)
+        subject = Subject(
+            state.machine, state.types, tracker.used, name, tracker.first_value(name), unstorable=tracker.unstorable
+        )
+        key = name, subject.summary, len(tracker.used)
         if key not in state.affected_commands:
             state.affected_commands[key] = affected_commands(subject, commands)
         return state.affected_commands[key]
     except Exception:  # the inspection of the application's objects may raise anything, which must not stop the node
         logger.warning("the use of %s cannot be analysed", name, exc_info=True)
-        uses = {command: used_by_commands(state.machine.__class__, command, deep=True) for command in commands}
-        return [command for command, used in uses.items() if name in used.loaded | used.assigned]
+        uses = used_by_commands(state.machine.__class__, deep=True)
+        return commands if name in uses.loaded | uses.assigned else []
 
 
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:

@@ -87,7 +87,7 @@ def objection(state: State, returning: dict[str, str], node: int, needs: Needs) 
     for name, command in returning.items():
         if _has_retired(state, program, name):
             return (
-                f"the command {command} of this version of {state.owner} reads the attribute {name}, "
+                f"the command {command} of this version of {state.owner} may read the attribute {name}, "
                 f"which node {node} has retired, so the nodes could store different data; "
                 f"start this node with the version that node {node} runs; {_ONE_AT_A_TIME}; "
                 "if there is no such version, stop the clients and restart all nodes together; "
@@ -122,7 +122,7 @@ def check_rollback(state: State, members: Collection[int], version: Program, fla
         callable_readers = [command for command in flag.readers if all(command in program.commands for program in running)]
         if is_set and callable_readers:
             raise Rejected(
-                f"the command {callable_readers[0]} of the version given to prepare_deploy reads the attribute {name}, "
+                f"the command {callable_readers[0]} of the version given to prepare_deploy may read the attribute {name}, "
                 f"which the members have retired, so the nodes could store different data; {_ONE_AT_A_TIME}"
             )
 
@@ -142,7 +142,7 @@ def _check_older_than_retired_flags(state: State, version: Program) -> None:
         flags = [name for name in sorted(added & flagged.changed_attributes) if _is_on_for_good(state, name)]
         if data and flags:
             raise Rejected(
-                f"the version given to prepare_deploy lacks the attribute {data[0]}, which commands still read, "
+                f"the version given to prepare_deploy lacks the attribute {data[0]}, which commands may still read, "
                 f"and is older than the retired flag {flags[0]}, so no flag can turn those reads off; "
                 "roll back one version at a time, until a command can clear the flag (docs/deploys.md#roll-back)"
             )

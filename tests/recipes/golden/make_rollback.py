@@ -25,7 +25,6 @@ class Earlier(Shared):
     def __init__(self):
         super().__init__()
         self._number = 0
-        self.raft_state.code = "0123abcd"  # the real hash would change with this file
 
     @command
     def sell(self, order: str) -> None:
@@ -41,8 +40,14 @@ class Later(Earlier):
         self.receipts.append(order)
 
 
+def later():
+    shop = Later()
+    shop.raft_state.code = "0123abcd"  # the real hash would change with this file
+    return shop
+
+
 def made():
-    cluster = MemoryCluster({1: Later})
+    cluster = MemoryCluster({1: later})
     client = cluster.client(Later)
     client.sell("before")
     prepare_deploy(client, Earlier)

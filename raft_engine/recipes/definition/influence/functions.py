@@ -40,8 +40,6 @@ def call(op: Operation, callee: Value, arguments: list[Value], keywords: dict[st
     if isinstance(function, type) and traits.can_construct(function, len(arguments), [*keywords]):
         fields = inspect.signature(function).bind(*arguments, **keywords).arguments
         return Value(traits.constructed(function, {name: value.type for name, value in fields.items()}))
-    if any(function is reflecting for reflecting in (locals, eval, exec)) or (function is vars and not arguments):
-        op.findings.is_unproved = True  # these read the variables
     if isinstance(function, operators.BuiltInMethod | operators.TextMethod) and arguments:
         return op.unknown(results.of_method(arguments[0].type, function.name))
     if (result := results.of_function(function)) and "cls" not in keywords:  # an encoder for JSON may return anything
@@ -174,13 +172,6 @@ def _divmod(op: Operation, left: Value, right: Value, /) -> Value:
     return op.unknown(of(Row, part, part) if is_among(both, *REALS, Decimal) else types.UNKNOWN)
 
 
-def _super(op: Operation, cls: Value, instance: Value, /) -> Value:
-    classes = type(op.subject.machine).__mro__
-    if instance.type != of(types.Machine) or cls.constant not in classes:
-        return op.unknown()
-    return op.unknown()._replace(constant=operators.Parents(classes[classes.index(cls.constant) + 1 :]))
-
-
 def _reversed(op: Operation, sequence: Value, /) -> Value:
     op.needs(is_among(sequence.type, *types.SEQUENCES, *types.MAPPINGS, types.View))
     return operators.iterate(op, sequence)
@@ -217,7 +208,6 @@ _RULES: Final[dict[object, Rule]] = {
     ),
     **dict.fromkeys((math.gcd, math.lcm), _on_integers),
     len: _len,
-    super: _super,
     map: _map,
     filter: lambda op, _, items, /: op.unknown(of(types.AnyIterator, types.shared(types.items_of(items.type)))),
     divmod: _divmod,

@@ -8,10 +8,11 @@ from __future__ import annotations
 import bisect
 import dis
 import functools
+import itertools
 import sys
 from collections.abc import Iterator
 from types import CodeType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 NEWEST_PYTHON: Final = (3, 15)
 """A later Python may give a listed instruction another meaning, so nothing is proved there."""
@@ -45,6 +46,19 @@ class Step(NamedTuple):
     argument: Any = None
     successors: tuple[int, ...] = ()
     handler: Handler | None = None
+
+
+class Access(NamedTuple):
+    """One use of an object. Every use that has no kind of its own is an "escape".
+
+    Attributes:
+        name: The attribute that is loaded, called at once, or changed.
+        receiver: For "pass", the global name of the function that gets the object as its first argument.
+    """
+
+    kind: Literal["load", "call", "change", "pass", "escape"]
+    name: str = ""
+    receiver: str = ""
 
 
 def _table(rows: dict[str, list[Step]]) -> dict[str, list[Step]]:
@@ -127,6 +141,67 @@ def attribute_names(code: CodeType) -> frozenset[str]:
 
 
 @functools.lru_cache(maxsize=1024)
+def global_names(code: CodeType) -> frozenset[str]:
+    """Return the global names that a function and its inner functions read."""
+    return frozenset(
+        one.argval for inner in nested_code(code) for one in _instructions(inner) if one.opname == "LOAD_GLOBAL"
+    )
+
+
+@functools.lru_cache(maxsize=4096)
+def accesses(code: CodeType, variable: str) -> list[Access]:
+    """Return how a function and its inner functions use the object in a variable, directly or through `super()`.
+
+    Unlike `translate`, this takes any function. An unlisted instruction that names the variable counts as an escape.
+    """
+    found = []
+    for inner in nested_code(code):
+        instructions = [*_with_single_variables(inner)]
+        for at, one in enumerate(instructions):
+            if (one.opname, one.argval) == ("load", variable):
+                found.append(_access(instructions[at - 1], instructions[at + 1 :]))
+            elif (one.opname, one.argval) == ("LOAD_GLOBAL", "super") and instructions[at + 1].argval != "__class__":
+                is_called = instructions[at + 1].opname == "CALL"
+                found.append(_access(instructions[at + 1], instructions[at + 2 :]) if is_called else Access("escape"))
+            elif one.opcode in (*dis.haslocal, *dis.hasfree) and variable in _variables(one):
+                found.append(Access("escape"))
+    return found
+
+
+def _with_single_variables(code: CodeType) -> Iterator[dis.Instruction]:
+    """Yield the instructions with one "load" or "store" for each variable, and without those that only set up a closure."""
+    for one in _instructions(code):
+        if steps := _on_variables(one):
+            cells = () if "DEREF" in one.opname else (*code.co_cellvars, *code.co_freevars)
+            yield from (
+                one._replace(opname=step.action, argval=step.argument) for step in steps if step.argument not in cells
+            )
+        elif one.opname not in ("NOP", "MAKE_CELL"):
+            yield one
+
+
+def _access(previous: dis.Instruction, following: list[dis.Instruction]) -> Access:
+    """Return what happens to an object that is loaded between these instructions."""
+    one = following[0]
+    if (one.opname, one.arg) == ("COPY", 1) and following[1].opname == "LOAD_ATTR":  # as in `self.count += 1`
+        return Access("change", following[1].argval)
+    if one.opname in ("STORE_ATTR", "DELETE_ATTR"):
+        return Access("change", one.argval)
+    if one.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        return Access("call" if dis.stack_effect(one.opcode, one.arg) else "load", one.argval)
+    if one.opname == "LOAD_SUPER_ATTR" and one.arg is not None and not one.arg & 2:  # that bit marks explicit arguments
+        return Access("call" if one.arg & 1 else "load", one.argval)
+
+    # In `function(self, order.name, 1)`, only loads lie between the function and its call.
+    loads = [*itertools.takewhile(lambda later: later.opname.upper().startswith("LOAD"), following)]
+    argument_count = 1 + sum(load.opname != "LOAD_ATTR" for load in loads)
+    call = following[len(loads)]
+    follows_callee = previous.opname == "LOAD_GLOBAL" and dis.stack_effect(previous.opcode, previous.arg) == 2
+    is_first_argument = follows_callee and (call.opname, call.arg) == ("CALL", argument_count)
+    return Access("pass", receiver=previous.argval) if is_first_argument else Access("escape")
+
+
+@functools.lru_cache(maxsize=1024)
 def assigned_from_inside(code: CodeType) -> frozenset[str]:
     """Return the variables that an inner function assigns as `nonlocal`, or a comprehension with `:=`."""
     names = set()
@@ -204,9 +279,12 @@ def _in_context(code: CodeType, instructions: list[dis.Instruction], at: int) ->
 
 
 def _on_variables(one: dis.Instruction) -> list[Step]:
-    names = one.argval if isinstance(one.argval, tuple) else (one.argval,)
     actions = _ON_VARIABLES.get(one.opname, ())
-    return [Step(action, int(action == "store"), name) for action, name in zip(actions, names, strict=False)]
+    return [Step(action, int(action == "store"), name) for action, name in zip(actions, _variables(one), strict=False)]
+
+
+def _variables(one: dis.Instruction) -> tuple[Any, ...]:
+    return one.argval if isinstance(one.argval, tuple) else (one.argval,)
 
 
 def _with_argument(one: dis.Instruction) -> list[Step]:  # noqa: C901, PLR0912 (a table)

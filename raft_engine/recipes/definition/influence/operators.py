@@ -51,12 +51,6 @@ class TextMethod(NamedTuple):
     name: str
 
 
-class Parents(NamedTuple):
-    """The `Value.constant` of `super()`, with the classes in which it searches."""
-
-    classes: tuple[type, ...]
-
-
 class Fields(NamedTuple):
     """The `Value.constant` of a parameter that is annotated with a `TypedDict`, with the annotation of each key."""
 
@@ -89,13 +83,11 @@ def _get_attribute(op: Operation, owner: Value) -> Value:
     subject = op.subject
     source = (*owner.source, name) if owner.source else ()
     if _is_subject(op, owner):
-        op.findings.is_unproved |= subject.first is ABSENT or subject.is_intercepted("__getattribute__")
+        op.findings.is_unproved |= subject.first is ABSENT
         return Value(subject.type, is_derived=True, source=OWN)
     if owner.type == of(Machine):
         other = subject.other_attribute(name)
         return other._replace(source=source) if other else _member(op, type(subject.machine), name)
-    if isinstance(owner.constant, Parents):
-        return _member(op, next((cls for cls in owner.constant.classes if name in vars(cls)), object), name)
     if isinstance(owner.constant, ModuleType | type):
         return _static_member(op, owner.constant, name)
     if all(_has_built_in_method(case.cls, name) for case in owner.type):
@@ -147,7 +139,6 @@ def _set_attribute(op: Operation, value: Value, owner: Value) -> Value:
     if not _is_subject(op, owner):
         op.subject.share(value.type)
         return op.unknown()
-    op.needs(not op.subject.is_intercepted("__setattr__"))
     op.findings.changes_attribute = True
     op.subject.assign(value.type)
     op.frame.forget_attribute()

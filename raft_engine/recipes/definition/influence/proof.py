@@ -6,7 +6,11 @@
     self.used = self.checked(self.used + count)     Not proved: the value reaches code that may do anything.
 
 Only a harmless attribute can go or return in one deploy (versions/removing.py, returning.py). A wrong proof could split
-the data, so whatever no rule covers is not proved. No verdict is part of an id.
+the data, so whatever no rule covers is not proved. No verdict is part of an id. **This package is frozen**: a fault in it is
+mended by removing a rule, and never by adding one.
+
+While a command visibly uses the attribute, nothing is proved unless all code that could read it is in view (escapes.py).
+An attribute that no command visibly uses counts as harmless in every class, so that its retirement can end.
 
 **Method.** This is an analysis of information flow by abstract interpretation. It reads bytecode, because a deploy may
 have replaced the source file. A value is *derived* if it may depend on the attribute. A step is *conditional* between a
@@ -20,130 +24,98 @@ not fail, run the application's code, or change anything but the attribute and l
 
 **Assumptions.** A value of unknown origin fits its annotation, or else has the type that it has at present. Global names
 keep their objects. Loops end, numbers do not overflow, and decimals are finite. The attribute shares a collection with
-other data only if a command visibly stores it there. Reads by reflection or in a helper object count only while
-a command visibly uses the attribute, and only if names or annotations lead to the helper (indirect.py).
-A value that is annotated with a built-in class has the operators of that class, even if it belongs to a subclass.
+other data only if a command or `__init__` visibly stores it there. Code outside the class does not take the object from
+a global variable, a stack frame or a bound method. An argument or a result that is annotated with a built-in class has the
+operators of that class, even if it belongs to a subclass.
 """
 
 from __future__ import annotations
 
-import contextlib
-import dataclasses
-import functools
+import copy
 import inspect
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from types import FunctionType
 from typing import Any, is_typeddict
 
-from raft_engine.recipes.definition.calls import Method
 from raft_engine.recipes.definition.influence import static_types as types
+from raft_engine.recipes.definition.influence.escapes import accesses_to_self, engine_hooks, escapes, reached, self_name
 from raft_engine.recipes.definition.influence.flow import examine
 from raft_engine.recipes.definition.influence.frames import Value
 from raft_engine.recipes.definition.influence.graph import graph_of
-from raft_engine.recipes.definition.influence.indirect import may_read_indirectly, passes_on
-from raft_engine.recipes.definition.influence.instructions import UnknownCodeError, attribute_names
+from raft_engine.recipes.definition.influence.instructions import Access, UnknownCodeError, attribute_names
+from raft_engine.recipes.definition.influence.operation import Findings
 from raft_engine.recipes.definition.influence.operators import Fields
 from raft_engine.recipes.definition.influence.subject import Subject
-from raft_engine.recipes.definition.uses import application_members, receivers_of, used_by_commands, used_in
+from raft_engine.recipes.definition.uses import application_members, used_by_commands
 from raft_engine.recipes.values.annotations import hints_of
-
-
-@dataclasses.dataclass(frozen=True)
-class _Reached:
-    """A function that a command may run.
-
-    Attributes:
-        self_name: What it calls the replicated object.
-        is_entry: Whether it is the command itself, and only the engine calls it.
-    """
-
-    function: Any
-    self_name: str
-    is_entry: bool
 
 
 def affected_commands(subject: Subject, commands: Collection[str]) -> list[str]:
     """Return those of a class's commands in which the attribute is not proved harmless."""
-    indirect = _indirect_readers(subject, commands)
+    if not _is_visibly_used(subject, commands):
+        return []
+    if escapes(subject) or _is_shared_by_init(subject):
+        return [*commands]
     while True:  # what one command stores can spoil the proof for another
         before = subject.summary
-        affected = [command for command in commands if not _is_harmless(subject, command) or command in indirect]
+        affected = [command for command in commands if not _is_harmless(subject, command)]
         if subject.summary == before:
             return affected
 
 
-def _is_in_use(subject: Subject) -> bool:
-    """Return whether a command visibly uses the attribute. Otherwise a mere suspicion would block a retirement."""
-    uses = used_by_commands(subject.machine.__class__, deep=True)
-    return subject.name in uses.loaded | uses.assigned
+def _is_visibly_used(subject: Subject, commands: Collection[str]) -> bool:
+    """Return whether a command names the attribute on the object, or any method assigns it after `__init__`.
 
-
-def _indirect_readers(subject: Subject, commands: Collection[str]) -> list[str]:
+    The latter covers the handlers of a dispatcher, which no command names. The same name on another object does not count.
+    """
     cls = subject.machine.__class__
-    if not _is_in_use(subject):
-        return []
-    followed = {command: {one.function: one.self_name for one in _reached(cls, command)} for command in commands}
-    return [command for command in commands if may_read_indirectly(subject, followed[command])]
+    uses = used_by_commands(cls, deep=True)
+    functions = [*filter(inspect.isfunction, reached(cls, commands))]
+    if subject.name in uses.loaded | uses.assigned or any(_names(function, subject.name) for function in functions):
+        return True
+    in_init = reached(cls, ["__init__"])
+    after_init = [function for function in reached(cls, application_members(cls)) if function not in in_init]
+    if any(Access("change", subject.name) in accesses_to_self(function) for function in after_init):
+        return True
+    with_name = [function for function in functions if subject.name in attribute_names(function.__code__)]
+    return any(_examine_apart(subject, function).uses_attribute for function in with_name)  # as after `me = self`
+
+
+def _is_shared_by_init(subject: Subject) -> bool:
+    """Return whether `__init__` may hand the attribute's value to other data, through which a command could read it."""
+    functions = reached(type(subject.machine), ["__init__"])
+    readers = [function for function in functions if Access("load", subject.name) in accesses_to_self(function)]
+    return any(_examine_apart(subject, function).is_unproved for function in readers)
 
 
 def _is_harmless(subject: Subject, command: str) -> bool:
-    cls = subject.machine.__class__
-    users = [one for one in _reached(cls, command) if subject.name in attribute_names(one.function.__code__)]
-    is_sole_user = len(users) == 1 and users[0].is_entry
-    findings = [examine(subject, one.function, _parameters(one), is_sole_user=is_sole_user) for one in users]
-    if any(found.uses_attribute for found in findings):
-        return not any(found.is_unproved for found in findings)
-    is_suspected = any(found.is_unproved for found in findings) and _is_in_use(subject)
-    if is_suspected and any(passes_on(one.function.__code__, one.self_name) for one in _reached(cls, command)):
-        return False  # the object may have come back under another name
-    # The name may belong to other objects alone. That must not block the second deploy of a retirement.
-    all_uses = [used_by_commands(cls, command, deep=True), *(used_in(one.function.__code__, one.self_name) for one in users)]
-    return not any(subject.name in uses.loaded | uses.assigned for uses in all_uses)
+    cls = type(subject.machine)
+    functions = reached(cls, [command, *engine_hooks(cls)])
+    calls_itself = any(_names(function, command) for function in functions)
+    entry = None if calls_itself else getattr(inspect.getattr_static(cls, command, None), "method", None)
+    users = [function for function in functions if _names(function, subject.name)]
+    findings = [
+        examine(subject, function, _parameters(function, is_entry=function is entry), is_sole_user=users == [entry])
+        for function in users
+    ]
+    return not any(found.is_unproved for found in findings)
 
 
-@functools.lru_cache(maxsize=1024)
-def _reached(cls: type, command: str) -> list[_Reached]:
-    """Return the functions that a command may run. Unlike the search for a class's id, this one includes all decorators."""
-    members = application_members(cls)
-    found: dict[tuple[FunctionType, str], None] = {}
-    names = [command]
-    for name in names:  # the list grows during the loop
-        for method in _functions_in(members.get(name, [])):
-            code = method.__code__
-            for function, self_name in receivers_of(method, code.co_varnames[0] if code.co_argcount else "self"):
-                for inner in _functions_in([function]):
-                    found[inner, self_name] = None
-                    names += sorted(attribute_names(inner.__code__).difference(names))
-    entry = getattr(inspect.getattr_static(cls, command, None), "method", None)
-    if command in used_by_commands(cls, command, deep=True).loaded:
-        entry = None  # the command calls itself
-    return [_Reached(function, self_name, function is entry) for function, self_name in found]
+def _names(function: FunctionType, name: str) -> bool:
+    return any(access.name == name for access in accesses_to_self(function))
 
 
-def _functions_in(members: list[Any]) -> Iterator[FunctionType]:
-    """Yield the functions of methods and properties, and those that decorators wrap."""
-    todo = [*members]
-    seen = set()
-    while todo:
-        member = todo.pop()
-        if isinstance(member, Method):
-            todo.append(member.method)
-        elif isinstance(member, property):
-            todo += [member.fget, member.fset]
-        elif isinstance(member, FunctionType) and member not in seen:
-            seen.add(member)
-            yield member
-            todo.append(inspect.unwrap(member))
-            for cell in member.__closure__ or ():
-                with contextlib.suppress(ValueError):  # the cell is empty
-                    todo.append(cell.cell_contents)
+def _examine_apart(subject: Subject, function: FunctionType) -> Findings:
+    """Examine a function without recording what it stores in the attribute."""
+    return examine(copy.copy(subject), function, _parameters(function, is_entry=False), is_sole_user=False)
 
 
-def _parameters(reached: _Reached) -> dict[str, Value]:
-    hints = hints_of(reached.function)
+def _parameters(function: FunctionType, *, is_entry: bool) -> dict[str, Value]:
+    """Return what is known of the arguments. `is_entry` says that the function is a command, and only the engine calls it."""
+    hints = hints_of(function)
     values = {}
-    for name, parameter in inspect.signature(reached.function, follow_wrapped=False).parameters.items():
-        is_plain = reached.is_entry and parameter.annotation is parameter.empty
+    for name, parameter in inspect.signature(function, follow_wrapped=False).parameters.items():
+        is_plain = is_entry and parameter.annotation is parameter.empty
         type_ = types.of(types.Plain) if is_plain else types.from_annotation(hints.get(name, Any))
         if parameter.kind is parameter.VAR_POSITIONAL:
             type_ = types.of(tuple, type_)
@@ -151,15 +123,13 @@ def _parameters(reached: _Reached) -> dict[str, Value]:
             type_ = types.of(dict, types.of(str), type_)
         elif parameter.default is not parameter.empty:
             type_ |= types.shared(types.from_object(parameter.default))
-        is_private = reached.is_entry and _is_only_assigned(
-            reached.function, name
-        )  # the engine has decoded it for this call
+        is_private = is_entry and _is_only_assigned(function, name)  # the engine has decoded it for this call
         values[name] = Value(type_ if is_private else types.shared(type_))
         is_one_value = parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         if is_typeddict(hints.get(name)) and is_one_value and parameter.default is parameter.empty:
             values[name] = values[name]._replace(constant=Fields(hints_of(hints[name])))
-    if reached.self_name in values:
-        values[reached.self_name] = Value(types.of(types.Machine))
+    if self_name(function) in values:
+        values[self_name(function)] = Value(types.of(types.Machine))
     return values
 
 

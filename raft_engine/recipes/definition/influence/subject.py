@@ -22,13 +22,23 @@ class Subject:
         may_shrink: Whether it may lack keys or indexes of its first value.
     """
 
-    def __init__(self, machine: Any, annotations: Mapping[str, Any], state: Collection[str], name: str, first: Any) -> None:
+    def __init__(
+        self,
+        machine: Any,
+        annotations: Mapping[str, Any],
+        state: Collection[str],
+        name: str,
+        first: Any,
+        *,
+        unstorable: Collection[str] = (),
+    ) -> None:
         """Describe the attribute `name` of `machine`, of which the attributes in `state` may change."""
         self.machine = machine
         self.name = name
         self.first = first
         self._annotations = annotations
         self._state = state
+        self._unstorable = unstorable
         self._declared = types.from_annotation(annotations.get(name, Any))
 
         present = vars(machine).get(name, first)
@@ -45,12 +55,11 @@ class Subject:
     def summary(self) -> tuple[Type, bool, bool]:
         return self.type, self.may_grow, self.may_shrink
 
-    def is_intercepted(self, method: str) -> bool:
-        """Return whether the application's class has a special method such as `__setattr__`, or a descriptor for the attribute."""
-        if inspect.isdatadescriptor(inspect.getattr_static(type(self.machine), self.name, None)):
-            return True
-        bases = type(self.machine).__mro__[:-1]
-        return any(method in vars(base) for base in bases if not base.__module__.startswith("raft_engine."))
+    @property
+    def unstored(self) -> dict[str, Any]:
+        """The object's attributes that no snapshot holds."""
+        attributes = vars(self.machine).copy()
+        return {name: value for name, value in attributes.items() if name not in self._state or name in self._unstorable}
 
     def other_attribute(self, name: str) -> Value | None:
         """Return another attribute of the object, or None if it is missing or is no data."""
@@ -60,8 +69,8 @@ class Subject:
         if value is ABSENT or hasattr(value, "__get__"):
             return None
         if name in self._annotations:
-            none = types.from_object(None) if value is None else types.NOTHING
-            return Value(types.shared(types.from_annotation(self._annotations[name]) | none))
+            present = types.from_object(value, if_empty=types.NOTHING)  # it may be None, or belong to a subclass
+            return Value(types.shared(types.from_annotation(self._annotations[name]) | present))
         if name not in self._state and name not in self.machine.raft_local:
             return known(value)
         if value is None:
