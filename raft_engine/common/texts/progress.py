@@ -22,7 +22,8 @@ class ProgressBar:
     """A progress bar that is shown inside a `with` block, unless it is `quiet`.
 
     Work may have several phases. Each fills a further part of the same bar, which never moves back.
-    A *share* is a fraction of the whole bar, from 0 to 1.
+    A *share* is a fraction of the whole bar, from 0 to 1. The time left is that of the phase which the text names,
+    because the speed of one phase says nothing about the next.
     """
 
     def __init__(self, *, quiet: bool, color: bool, title: str = "catching up", stays: bool = True) -> None:
@@ -31,8 +32,8 @@ class ProgressBar:
         self._title = title
         self._bar: Progress | None = None
         self._color = color
-        self._recent_shares: deque[tuple[float, float]] = deque()
-        """The time and the share of each update within the last `_RATE_OVER_S`."""
+        self._recent_fractions: deque[tuple[float, float]] = deque()
+        """The time and the fraction of the phase at each update within the last `_RATE_OVER_S`."""
         self._unit = ""
         self._share = self._share_before_phase = 0.0
         self._printed_at: float | None = None
@@ -75,6 +76,7 @@ class ProgressBar:
         if unit != self._unit:
             self._unit = unit
             self._share_before_phase = self._share
+            self._recent_fractions.clear()
         start = self._share_before_phase
         fraction_of_phase = min(1.0, done / max(total, 1))
         self._share = max(self._share, start + (until - start) * fraction_of_phase)
@@ -82,7 +84,7 @@ class ProgressBar:
         if unit.startswith("bytes"):
             amount = f"{human_bytes(done)} of {human_bytes(total)}{unit.removeprefix('bytes')}"
         is_due = self._printed_at is None or time.monotonic() - self._printed_at >= _LINE_EVERY_S
-        self._record_share()
+        self._record(fraction_of_phase)
         percent = min(99, int(self._share * 100))  # only `finish` shows 100 %
         self._show(percent, amount + self._time_left(), as_line=is_due)
 
@@ -100,18 +102,18 @@ class ProgressBar:
             sys.stderr.write(f"      {self._title}: {percent} %, {text}\n")
             sys.stderr.flush()
 
-    def _record_share(self) -> None:
+    def _record(self, fraction_of_phase: float) -> None:
         now = time.monotonic()
-        self._recent_shares.append((now, self._share))
-        while now - self._recent_shares[0][0] > _RATE_OVER_S:
-            self._recent_shares.popleft()
+        self._recent_fractions.append((now, fraction_of_phase))
+        while now - self._recent_fractions[0][0] > _RATE_OVER_S:
+            self._recent_fractions.popleft()
 
     def _time_left(self) -> str:
         """Return a clause such as `, 3.4 s left`, or "" while the rate is unknown."""
-        oldest_at, oldest_share = self._recent_shares[0]
-        newest_at, newest_share = self._recent_shares[-1]
+        oldest_at, oldest = self._recent_fractions[0]
+        newest_at, newest = self._recent_fractions[-1]
         elapsed_s = newest_at - oldest_at
-        gained_share = newest_share - oldest_share
-        if elapsed_s <= 0.2 or gained_share == 0:
+        gained = newest - oldest
+        if elapsed_s <= 0.2 or gained <= 0:
             return ""
-        return f", {human_seconds((1 - self._share) * elapsed_s / gained_share)} left"
+        return f", {human_seconds((1 - newest) * elapsed_s / gained)} left"

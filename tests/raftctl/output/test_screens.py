@@ -149,7 +149,8 @@ def test_progress_goes_from_0_to_100_once(monkeypatch, capsys):
     percents = [int(number) for number in re.findall(r"(\d+) %", shown)]
     assert percents == sorted(percents)
     assert (percents[0], percents.count(100)) == (0, 1)
-    assert "22 %, 1.0 KiB of 2.0 KiB sent, 6.9 s left" in shown
+    assert "22 %, 1.0 KiB of 2.0 KiB sent, 2.0 s left" in shown
+    assert "67 %, 1.0 KiB of 2.0 KiB installed, 2.0 s left" in shown
 
 
 @pytest.mark.slow
