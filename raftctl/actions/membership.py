@@ -13,6 +13,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from raft_engine.common.limits import LAG_MAX
+from raft_engine.common.tls import with_https
 from raftctl.actions import requests
 from raftctl.actions.action import Action, same_members_as, wait_s
 from raftctl.actions.triggers import leader_of
@@ -23,7 +24,7 @@ from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import config_settled, has_intact_data, intact_copy, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
-from raftctl.checks.space_rules import space_for_fewer_voters
+from raftctl.checks.space_rules import space_for_fewer_voters, space_on_new_member
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.links import with_links_for_handover
 from raftctl.client.progress import await_last_entry
@@ -40,7 +41,7 @@ from raftctl.text import are, by_count, counted, node_list
 
 
 def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_NODES) -> Observation:
-    """Poll the nodes for a plan. Retry briefly while the last membership change has not reached every node.
+    """Poll the nodes for a plan. Retry briefly while the last membership change is not committed.
 
     Raises:
         CtlError: No node answers.
@@ -65,7 +66,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         what=f"add node {node} to cluster {observed.cluster} as a learner",
         requested=requests.AddLearner(node, address.raft, address.management),
         voters=membership.voters,
-        rules=[_not_a_member(observed, node, address)],
+        rules=[_not_a_member(observed, node, address), space_to_join(session, observed, node, address)],
         send=lambda expect: session.engine.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node in after.membership.members and not after.why_behind(node, LAG_MAX),
         done=f"node {node} is a member and has caught up",
@@ -77,6 +78,15 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         has_work=node not in membership.members,
         works=lambda after: _receives_snapshot(after, node),  # a snapshot may outlast the default of --timeout
     )
+
+
+def space_to_join(session: Session, observed: Observation, node: int, address: Address) -> Finding:
+    """Return the rule `space` for a node that joins. The poll lacks such a node, so it is asked at its address."""
+    if node in observed.membership.members:
+        return space_on_new_member(observed, observed.status(node))
+    url = with_https(address.management) if session.settings.always_tls else address.management
+    answer = session.engine_at([url]).statuses_at([url], is_poll=True)[url]
+    return space_on_new_member(observed, answer if isinstance(answer, NodeStatus) and answer.node_id == node else None)
 
 
 def _not_a_member(observed: Observation, node: int, address: Address) -> Finding:
@@ -403,8 +413,17 @@ def _test_quorum_with_write(session: Session, planned: Observation, voters: Coll
     Raises:
         CtlError: `precondition_failed` if the members of etcd have changed since the plan.
     """
-    working_voters = [node for node in planned.membership.voters if planned.is_up(node)]
-    observe = partial(session.client.observe, full_timeout_for=working_voters)
+    working_voters = [
+        node for node in planned.membership.voters if planned.is_up(node) and (node in voters or planned.leads(node))
+    ]
+
+    def observe() -> Observation:
+        """Poll, and leave out the followers that will not vote, so that the test does not wait for them."""
+        polled = session.client.observe(full_timeout_for=working_voters)
+        for node in polled.targets.keys() - {*voters}:
+            polled = polled.without(node)
+        return polled
+
     limit_s = partial(session.deadline.server_wait_s, TIMEOUT_S, is_needed=True)
     try:
         session.client.append_entry(wait_s=limit_s())

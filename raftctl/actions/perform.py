@@ -213,7 +213,8 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
     try:
         for plan_step in steps:
             action = plan_step()
-            enforce(action.findings, action.what)
+            overrides = [one.rule for one in action.findings if one.rule in session.flags.override]
+            enforce(with_overrides(action.findings, overrides), action.what)
             _carry_out(session, [action], outcome)
     finally:
         _show_results(session, [whole], outcome.results, skipped=[])

@@ -96,23 +96,28 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
 
     `target` need not know the voter set. A node that is fenced, or that the leader cannot reach, need not know it
     either, because the next change may be what brings that node back.
+
+    With None, as for a change of members, no member need know it: one that lags may be the reason for the change.
     """
     membership = observed.membership
+    is_committed = len(membership.configs) == 1 and membership.committed
+    measured = f"{voter_sets(membership.configs)}; {'committed' if membership.committed else 'not committed'}"
+    if target is None:
+        return finding("config-settled", is_committed, measured, "one voter set, committed")
     unreached = {node for node, why in observed.absences.items() if why in {Absence.UNREACHED, Absence.FENCED}}
     members = {*membership.members} - {target} - unreached
     must_know = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
     reported_versions = {status.membership.order for status in must_know}  # the log ids of their memberships
     is_known_by_all = len(reported_versions) == 1
-    committed = "committed" if membership.committed else "not committed"
     if not must_know:
         known = "known by no running member"
     elif is_known_by_all:
         known = "known by all"
     else:
         known = "not yet known by all"
-    measured = f"{voter_sets(membership.configs)}; {committed}, {known}"
-    settled = len(membership.configs) == 1 and membership.committed and is_known_by_all
-    return finding("config-settled", settled, measured, "one voter set, committed, known by all")
+    return finding(
+        "config-settled", is_committed and is_known_by_all, f"{measured}, {known}", "one voter set, committed, known by all"
+    )
 
 
 def others_healthy(observed: Observation, target: int) -> Finding:
@@ -176,7 +181,8 @@ def _recoveries_reported_by_members(observed: Observation, excused: Collection[i
             continue  # a blank node outside the cluster does not matter
         if status.recovering is not None:
             problems.append(f"node {status.node_id} is recovering")
-        if not status.is_started:
+        is_joining = status.node_id not in observed.membership.voters and not observed.is_new_incarnation(status)
+        if not status.is_started and not is_joining:  # a new learner has not started until it has its first snapshot
             problems.append(f"node {status.node_id} is {status.bootstrap_state}")
     return problems
 

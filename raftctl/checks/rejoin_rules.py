@@ -37,7 +37,7 @@ from raftctl.checks.recovery_advice import (
     must_retire,
     to_add_again,
 )
-from raftctl.checks.space_rules import enough_space
+from raftctl.checks.space_rules import SPACE_UNKNOWN, enough_space
 from raftctl.cluster.majority import in_every_majority, majority
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Absence, Observation
@@ -48,17 +48,22 @@ _SAME_NODE: Final = "reachable, expected incarnation, no acknowledged entry miss
 _BLANK_VOTER: Final = "a voter with a new, empty data directory"
 _NO_NODE: Final = 0
 """An id that no node has. With it as the target, `no_lock` checks only the lock."""
-_SPACE_LATER: Final = finding("space", True, "unknown until the node starts", "enough space for the data", overridable=True)
 
 
 def rejoin_rules(
-    observed: Observation, target: int, lock_holder: LockHolder | None, *, discards: bool = False
+    observed: Observation,
+    target: int,
+    lock_holder: LockHolder | None,
+    *,
+    discards: bool = False,
+    old_bytes: int | None = None,
 ) -> list[Finding]:
     """Return the rules of a rejoin that keeps the vote. `identity` comes first, which `Rejoin.plan` relies on.
 
     Args:
         lock_holder: The run that holds the cluster's lock, if any.
         discards: The run deletes the node's old data.
+        old_bytes: The size of that data, if the node has measured it.
     """
     return [
         _identity(observed, target),
@@ -70,7 +75,7 @@ def rejoin_rules(
         _holders_without_target(observed, target),
         *intact_copy(observed, [target]),
         snapshot_or_log(observed, target),
-        enough_space(observed, target, discards=discards),
+        enough_space(observed, target, discards=discards, old_bytes=old_bytes),
         no_lock(observed, target, lock_holder),
     ]
 
@@ -80,7 +85,7 @@ def rules_to_start(observed: Observation, target: int, lock_holder: LockHolder |
     needing_the_node = {"identity", "space", "no-lock"}
     rules = [one for one in rejoin_rules(observed, target, None) if one.rule not in needing_the_node]
     lock_only = no_lock(observed, _NO_NODE, lock_holder)
-    return [*rules, _SPACE_LATER, lock_only]
+    return [*rules, SPACE_UNKNOWN, lock_only]
 
 
 def comparable(observed: Observation, target: int) -> list[Finding]:
@@ -258,6 +263,7 @@ def blank_rules(
     retires: bool = True,
     is_asked: bool = False,
     discards: bool = False,
+    old_bytes: int | None = None,
 ) -> list[Finding]:
     """Return the rules of a rejoin with an empty data directory.
 
@@ -267,6 +273,7 @@ def blank_rules(
             yet.
         is_asked: The operator has said that the directory is lost, so signs of data elsewhere are only a warning.
         discards: The run deletes the node's old data.
+        old_bytes: The size of that data, if the node has measured it.
     """
     # A target that is not up, such as a fenced one, knows no leader. That must not count as a disagreement.
     asked_about_leader = observed if observed.is_up(target) else observed.without(target)
@@ -280,7 +287,7 @@ def blank_rules(
         quorum_without_target(observed, target),
         *intact_copy(observed, [target]),
         snapshot_or_log(observed, target),
-        _SPACE_LATER if is_yet_to_start else enough_space(observed, target, discards=discards),
+        SPACE_UNKNOWN if is_yet_to_start else enough_space(observed, target, discards=discards, old_bytes=old_bytes),
         no_lock(observed, target, lock_holder, retires=retires),
     ]
 

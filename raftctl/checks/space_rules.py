@@ -1,40 +1,68 @@
-"""The rule `space`: the disks have room for the copies of the data that a rebuild or a smaller cluster needs."""
+"""The rule `space`: the disks have room for the copies of the data that a rebuild, a new member or a smaller cluster needs."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
-from typing import Final, NamedTuple
+from typing import Final
 
 from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, finding, warning
-from raftctl.checks.leader_fitness import best_successor
+from raftctl.checks.leader_fitness import best_successor, source_for
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
-from raftctl.cluster.models import KeyValueCounts, NodeStatus, index_of
+from raftctl.cluster.models import KeyValueCounts, NodeStatus, Reserve, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.text import human_bytes
 
 _ROW_BYTES: Final = 10
 """The bytes that a key takes in a snapshot in addition to its name and value."""
+SPACE_UNKNOWN: Final = finding("space", True, "unknown until the node starts", "enough space for the data", overridable=True)
 
 
-class _Needed(NamedTuple):
-    """The free bytes that a rebuild needs."""
+def enough_space(observed: Observation, target: int, *, discards: bool = False, old_bytes: int | None = None) -> Finding:
+    """Check the disks of both ends of a rebuild.
 
-    on_leader: int
-    on_target: int
-
-
-def enough_space(observed: Observation, target: int, *, discards: bool = False) -> Finding:
-    """Check the disks of both ends of a rebuild. With `discards`, the target's old database counts as free."""
-    leader = observed.leader
+    Args:
+        discards: The run deletes the target's old data, which therefore counts as free.
+        old_bytes: The size of that data, if the node has measured it.
+    """
+    source = source_for(observed, target)
     status = observed.status(target)
-    if leader is None:  # the size of the data comes from the leader's status, so only the reserve can be required
-        return _judge_target(status, SPACE_RESERVE_BYTES, old_bytes=0, discards=discards)
-    needed = _needed(leader, status)
-    if shortage := _shortage_of_leader(observed, leader, target, needed.on_leader):
+    if source is None:  # the size of the data comes from the source's status, so only the margin can be required
+        return _judge_target(status, SPACE_RESERVE_BYTES, 0, old_bytes=0, discards=discards)
+    if shortage := _shortage_of_source(observed, source, target):
         return shortage
-    return _judge_target(status, needed.on_target, old_bytes=_discardable_bytes(leader, status), discards=discards)
+    if status is None or not status.can_discard:
+        old_bytes = 0
+    elif old_bytes is None:
+        old_bytes = _estimated_old_bytes(source, status)
+    with_reserve = _received_bytes(source, status) + _reserve_bytes(source, status)
+    needed = _needed_on_target(observed, source, status)
+    return _judge_target(status, needed, with_reserve, old_bytes=old_bytes, discards=discards)
+
+
+def space_on_new_member(observed: Observation, status: NodeStatus | None) -> Finding:
+    """Check that the leader's data fits on a node that joins, and warn unless the node's reserve fits too.
+
+    A node that is a member already may hold a part of the data, so it is never refused.
+    """
+    source = observed.leader
+    if source is None or status is None or not status.free_bytes:  # a disk that reports no size has 0 bytes free
+        return SPACE_UNKNOWN
+    node = status.node_id
+    free = status.free_bytes
+    received = 0 if observed.has_caught_up(node, math.inf) else _received_bytes(source, status)
+    database = min(received, _database_bytes(source))
+    needed = max(received, database + min(database, BULK_RESERVE_BYTES))  # as in `bulk_space.require_space`
+    with_reserve = received + max(SPACE_RESERVE_BYTES, _reserve_bytes(source, status))
+    measured = f"{human_bytes(free)} free on node {node}"
+    if free < needed:
+        refusal = _space(False, f"{measured}, too little for the data", needed, _to_free(node, with_reserve - free))
+        return refusal.as_warning() if node in observed.membership.members else refusal
+    if free < with_reserve:
+        return _reserve_warning(measured, with_reserve)
+    return _space(True, measured, with_reserve)
 
 
 def fits_only_without_old_data(observed: Observation, target: int) -> bool:
@@ -76,7 +104,7 @@ def space_after_purge(observed: Observation, source: NodeStatus, upto: int, behi
         if node not in behind or free is None or not max(1, index_of(source.purged)) <= log_end < upto:
             continue
         # A stopped engine does not report the size of its data, so any full disk counts as too small.
-        if target.full_disk is not None or free < _needed(source, target).on_target:
+        if target.full_disk is not None or free < _needed_on_target(observed, source, target):
             measured = (
                 f"node {node} will need a whole snapshot, which may not fit into its {human_bytes(free)} of free space"
             )
@@ -87,19 +115,30 @@ def space_after_purge(observed: Observation, source: NodeStatus, upto: int, behi
 # -- sizes -----------------------------------------------------------------------------------------
 
 
-def _needed(leader: NodeStatus, target: NodeStatus | None) -> _Needed:
-    on_leader = BULK_RESERVE_BYTES
-    # A full store does not grow, and has left its nodes less than the usual margin. The node's own minimum is enough.
-    reserve = leader.reserve  # a new leader knows its own space before it knows whether it refuses writes
-    is_full = reserve is not None and (reserve.refuses_writes or reserve.available_bytes < reserve.reserve_bytes)
-    on_target = (BULK_RESERVE_BYTES if is_full else SPACE_RESERVE_BYTES) + _database_bytes(leader)
-    if target is not None and leader.sends_file_to(target):
-        return _Needed(on_leader, on_target)
+def _received_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
+    """Return the space that the source's data takes on the target."""
+    if target is not None and source.sends_file_to(target):
+        return _database_bytes(source)
     # The target keeps a full snapshot beside the database that it builds from that snapshot.
-    on_target += _snapshot_bytes(leader)
-    if leader.has_checkpoint:  # the leader must write the full snapshot first
-        on_leader += _snapshot_bytes(leader)
-    return _Needed(on_leader, on_target)
+    return _database_bytes(source) + _snapshot_bytes(source)
+
+
+def _needed_on_target(observed: Observation, source: NodeStatus, target: NodeStatus | None) -> int:
+    # A full store does not grow, and has left its nodes less than the usual margin. The node's own minimum is enough.
+    reserve = source.reserve  # a new leader knows its own space before it knows whether it refuses writes
+    is_full = observed.is_store_full or (reserve is not None and reserve.available_bytes < reserve.reserve_bytes)
+    return (BULK_RESERVE_BYTES if is_full else SPACE_RESERVE_BYTES) + _received_bytes(source, target)
+
+
+def _needed_on_source(source: NodeStatus, target: NodeStatus | None) -> int:
+    writes_full_snapshot = source.has_checkpoint and (target is None or not source.sends_file_to(target))
+    return BULK_RESERVE_BYTES + (_snapshot_bytes(source) if writes_full_snapshot else 0)
+
+
+def _reserve_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
+    """Return the target's reserve. If it reports none, assume that it has the settings of the source."""
+    own = target.reserve if target is not None else None
+    return (own or source.reserve or Reserve()).reserve_bytes
 
 
 def _snapshot_bytes(node: NodeStatus) -> int:
@@ -111,34 +150,37 @@ def _database_bytes(node: NodeStatus) -> int:
     return node.file_bytes if node.reports_file_size else _snapshot_bytes(node)
 
 
-def _discardable_bytes(leader: NodeStatus, target: NodeStatus | None) -> int:
-    """Return what `--discard-old-data` would free. A database of unknown size is assumed to be like the leader's."""
-    if target is None or not target.can_discard:
-        return 0
+def _estimated_old_bytes(source: NodeStatus, target: NodeStatus) -> int:
+    """Return the size of the target's log and database. A database of unknown size is assumed to be like the source's."""
+    log_bytes = target.log_bytes or 0
     if target.applied and target.file_bytes:
-        return target.file_bytes
-    return leader.file_bytes or _snapshot_bytes(leader)
+        return log_bytes + target.file_bytes
+    return log_bytes + (source.file_bytes or _snapshot_bytes(source))
 
 
 # -- verdicts --------------------------------------------------------------------------------------
 
 
-def _shortage_of_leader(observed: Observation, leader: NodeStatus, target: int, needed: int) -> Finding | None:
-    """Return the failed rule if the leader lacks space. A leader that is the target hands over, and sends nothing."""
-    free = leader.free_bytes
-    if leader.node_id == target or free is None or free >= needed:
+def _shortage_of_source(observed: Observation, source: NodeStatus, target: int) -> Finding | None:
+    """Return the failed rule if the source lacks space. Other rules refuse a target that has no other source than itself."""
+    needed = _needed_on_source(source, observed.status(target))
+    free = source.free_bytes
+    if source.node_id == target or free is None or free >= needed:
         return None
-    hint = _to_free(leader.node_id, needed - free)
-    voters_up = [one for one in observed.statuses if one.node_id in observed.up_without(target)]
+    hint = _to_free(source.node_id, needed - free)
+    voters_up = [one for one in observed.statuses if one.node_id in observed.up_without(target) and not one.is_damaged]
     with_space = [one.node_id for one in voters_up if one.free_bytes is not None and one.free_bytes >= needed]
     if with_space:
         successor = best_successor(observed, with_space)
         hint = Advice(hint, "or let a node with space lead", Command("trigger transfer-leader", to=successor))
-    return _space(False, f"{human_bytes(free)} free on node {leader.node_id}, which sends the data", needed, hint)
+    return _space(False, f"{human_bytes(free)} free on node {source.node_id}, which sends the data", needed, hint)
 
 
-def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, discards: bool) -> Finding:
-    """Check that the target has `needed` bytes free. Its old database takes `old_bytes`, which count only with `discards`."""
+def _judge_target(target: NodeStatus | None, needed: int, with_reserve: int, *, old_bytes: int, discards: bool) -> Finding:
+    """Check that the target has `needed` bytes free, and warn unless it has `with_reserve`.
+
+    Its old data takes `old_bytes`, which count only with `discards`.
+    """
     if target is None or target.free_bytes is None:
         return _space(False, "free space is unknown", needed)
     # An early copy either becomes the new data, or is deleted before that data arrives.
@@ -147,10 +189,12 @@ def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, dis
     if old_bytes and discards:
         free += old_bytes
         measured = f"{human_bytes(free)} free without the old data"
-    if free >= needed:
-        return _space(True, measured, needed)
-    discardable_bytes = 0 if discards else old_bytes  # with `discards`, they count as free already
-    return _space(False, measured, needed, _hint_for_target(target.node_id, needed - free, discardable_bytes))
+    if free < needed:
+        discardable_bytes = 0 if discards else old_bytes  # with `discards`, they count as free already
+        return _space(False, measured, needed, _hint_for_target(target.node_id, needed - free, discardable_bytes))
+    if free < with_reserve:
+        return _reserve_warning(measured, with_reserve)
+    return _space(True, measured, needed)
 
 
 # -- wording ---------------------------------------------------------------------------------------
@@ -158,6 +202,11 @@ def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, dis
 
 def _space(holds: bool, measured: str, needed: int, hint: Hint = "") -> Finding:
     return finding("space", holds, measured, f"at least {human_bytes(needed)}", hint=hint, overridable=True)
+
+
+def _reserve_warning(measured: str, with_reserve: int) -> Finding:
+    measured += ", too little for the data and the reserve; puts are refused unless a quorum of the voters has space"
+    return warning("space", measured, f"at least {human_bytes(with_reserve)}", overridable=True)
 
 
 def _hint_for_target(node: int, missing: int, discardable_bytes: int) -> Advice:

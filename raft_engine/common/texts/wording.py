@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from raft_engine.common.texts.quantities import human_bytes
+
+KEPT_FOR_UNDO: Final = "the node has not caught up, so its wipe may still be undone"
+KEPT_UNTIL_MEMBER: Final = "the node is not a running member with a leader"
+"""The reasons to keep retired data that `discard` overrides. raftctl recognises them, so their words must not change."""
 
 
 def listed(items: Iterable[object]) -> str:

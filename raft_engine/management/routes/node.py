@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common.texts.wording import KEPT_FOR_UNDO, KEPT_UNTIL_MEMBER
 from raft_engine.management.context import Context
 from raft_engine.management.convert import log_id_of, metrics_of
 from raft_engine.management.endpoint import Call, Routes, acted
@@ -184,9 +185,9 @@ async def _retired(context: Context, *, discard: bool = False) -> list[schema.Re
 def _why_all_retired_are_needed(context: Context) -> str | None:
     metrics = metrics_of(context.node)
     if metrics.recovery is not None:
-        return "the node has not caught up, so its wipe may still be undone"
+        return KEPT_FOR_UNDO
     if metrics.leader is None or not metrics.committed_membership.membership.is_member(metrics.me):
-        return "the node is not a running member with a leader"
+        return KEPT_UNTIL_MEMBER
     return None
 
 

@@ -14,8 +14,9 @@ from typing import Any
 
 import msgspec
 
+from raftctl.actions.membership import space_to_join
 from raftctl.advice import Advice, Command, EngineCommand, Labelled, Placeholder
-from raftctl.checks.findings import Finding, LockHolder, finding, warning
+from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import no_lock, one_leader
 from raftctl.checks.rejoin_rules import voters_have_quorum
 from raftctl.cluster.models import Address, NodeStatus
@@ -92,7 +93,7 @@ class FinishRecovery(Runbook):
                 *self._rules(session, observed),
                 one_leader(observed),
                 no_lock(observed, self.params.first, lock_holder),
-                *self._warnings(observed),
+                *self._warnings(session, observed),
             ],
             tier=Tier.MODERATE,
             node=self.params.first,
@@ -172,7 +173,7 @@ class FinishRecovery(Runbook):
         wanted = f"every node is part of cluster {short_id}, or empty"
         return finding("all-prepared", not strangers, measured, wanted, hint=remedy)
 
-    def _warnings(self, observed: Observation) -> Iterator[Finding]:
+    def _warnings(self, session: Session, observed: Observation) -> Iterator[Finding]:
         count = len(self._voters_after_run(observed))
         if count % 2 == 0:
             measured = f"{count} voters tolerate no more failures than {count - 1}"
@@ -182,6 +183,8 @@ class FinishRecovery(Runbook):
             if member is not None and member.raft != named.raft:
                 measured = printable(f"node {node} is already a member at {member.raft}, so {named.raft} is ignored")
                 yield warning("addresses", measured, "an unused id for each new node")
+            if (space := space_to_join(session, observed, node, named)).verdict is not Verdict.OK:
+                yield space.as_warning()  # a recovery continues with the machines that there are
 
     def _ask_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
         """Return the status of nodes that are neither endpoints nor members yet."""

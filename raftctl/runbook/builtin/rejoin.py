@@ -41,6 +41,7 @@ from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import intact_copy, tolerance_left
 from raftctl.checks.rejoin_rules import comparable, quorum_stays, rejoin_rules, wipe_rules
+from raftctl.checks.space_rules import enough_space
 from raftctl.cluster.models import BarrierReply, LogId, NodeStatus, RetiredList, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, ignoring
@@ -169,6 +170,13 @@ class Rebuild(Runbook):
     def _check_source(self, run: Run) -> str:
         return check_source(run, self._target)
 
+    def _measure_old_data(self, session: Session, observed: Observation) -> int | None:
+        """Return what `--discard-old-data` would free, or None if the node has space without that, or cannot tell."""
+        node = self._target
+        if observed.status(node) is None or enough_space(observed, node).verdict is Verdict.OK:
+            return None
+        return wipe.discardable_bytes(session, node)
+
     @property
     def _discarding(self) -> list[str]:
         """The line of the plan for `--discard-old-data`."""
@@ -251,7 +259,7 @@ class Rejoin(Rebuild):
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target
-        findings = rejoin_rules(observed, node, lock_holder, discards=self.params.discards)
+        findings = self._rules(session, observed, lock_holder)
         # If the node leads, the rule `not-leader` does not fail, but asks for a step that transfers leadership.
         transfers = any(item.verdict is Verdict.STEP for item in findings)
         tolerance = tolerance_left(observed, node)
@@ -328,16 +336,13 @@ class Rejoin(Rebuild):
         node = self._target
         driver = self.params.driver
         state = self.state
-        discards = self.params.discards
-        rules_to_discard = self._rules_to_discard if discards else None
+        rules_to_discard = self._rules_to_discard if self.params.discards else None
         transfer = Step(
             name="transfer",
             title=f"Transfer leadership from node {node} to another voter",
             do=lambda run: hand_over(run, node).summary,
         )
-        checks = preflight(
-            lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._compare_and_copy
-        )
+        checks = preflight(lambda run, observed: self._rules(run.session, observed), self._compare_and_copy)
         return [
             *([transfer] if state.transfers else []),
             msgspec.structs.replace(checks, title="Compare the voters' data, and copy it ahead if that saves time"),
@@ -406,12 +411,14 @@ class Rejoin(Rebuild):
 
     # -- the rules of the steps --------------------------------------------------------------------
 
-    def _rules_to_stop(self, _run: Run, observed: Observation) -> list[Finding]:
+    def _rules(self, session: Session, observed: Observation, lock_holder: LockHolder | None = None) -> list[Finding]:
+        old_bytes = self._measure_old_data(session, observed)
+        return rejoin_rules(observed, self._target, lock_holder, discards=self.params.discards, old_bytes=old_bytes)
+
+    def _rules_to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules for the stop. A running node is stopped only if a new run could stop it now."""
         node = self._target
-        rules: list[Finding] = []
-        if observed.runs(node):
-            rules = rejoin_rules(observed, node, lock_holder=None, discards=self.params.discards)
+        rules = self._rules(run.session, observed) if observed.runs(node) else []
         stays = quorum_stays(observed, node, planned=self.state.stops_writes)
         return [stays, *(one for one in rules if one.rule != "no-lock")]  # the lock and the permission belong to this run
 

@@ -104,7 +104,7 @@ class RejoinBlank(Rebuild):
             return {"blank-target", "config-settled"}
         return ()
 
-    def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target
         status = observed.status(node)
         can_start_process = self.params.driver != "http"
@@ -117,7 +117,13 @@ class RejoinBlank(Rebuild):
             notes.append(f"node {node} has {directory}, so it rejoins as a new server with the same id")
         notes.append(rollback_note("the node is admitted"))
         rules = blank_rules(
-            observed, node, lock_holder, starts=starts, is_asked=self._is_asked, discards=self.params.discards
+            observed,
+            node,
+            lock_holder,
+            starts=starts,
+            is_asked=self._is_asked,
+            discards=self.params.discards,
+            old_bytes=self._measure_old_data(session, observed),
         )
         return Plan(
             what=f"rejoin node {node} of cluster {observed.cluster} as a new server",
@@ -218,6 +224,7 @@ class RejoinBlank(Rebuild):
             retires=retire_is_pending,
             is_asked=state.has_blank_option,
             discards=self.params.discards,
+            old_bytes=self._measure_old_data(run.session, observed),
         )
         if retire_is_pending:
             # The older copy may come from a node that was recovering, which `no-lock` would mistake for another run.

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.actions.membership import space_to_join
 from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
@@ -37,6 +38,7 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.rejoin import rollback_note
+from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
@@ -92,7 +94,7 @@ class ReplaceNode(Runbook):
         is_changed = "replace" in progress.begun and self.params.new in observed.membership.voters
         return {"target-voter", "new-node", "config-settled"} if is_changed else ()
 
-    def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         old = self.params.old
         new = self.params.new
         address = self.params.address
@@ -102,7 +104,7 @@ class ReplaceNode(Runbook):
         size = (observed.leader.data_bytes or 0) if observed.leader is not None else 0
         return Plan(
             what=f"replace node {old} of cluster {observed.cluster} with node {new}",
-            findings=[*self._rules(observed, lock_holder), SOURCE_AGREES],
+            findings=[*self._rules(session, observed, lock_holder), SOURCE_AGREES],
             tier=Tier.SEVERE,
             steps=[
                 f"add node {new} ({address.raft}, {address.management}) as a learner, which does not change the quorum",
@@ -120,7 +122,7 @@ class ReplaceNode(Runbook):
         old = self.params.old
         new = self.params.new
         return [
-            preflight(lambda _run, observed: self._rules(observed, None), lambda run: check_source(run, new)),
+            preflight(lambda run, observed: self._rules(run.session, observed, None), lambda run: check_source(run, new)),
             Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node, nodes=[new]),
             Step(name="catch-up", title=f"Wait until node {new} has caught up", do=self._catch_up, nodes=[new]),
             Step(name="hand-over", title=f"Move leadership off node {old}", do=lambda run: hand_over(run, old).summary),
@@ -134,20 +136,22 @@ class ReplaceNode(Runbook):
             Step(name="prove", title="Compare the data with the leader", do=self._prove),
         ]
 
-    def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
+    def _rules(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
+        """Return the rules of the plan. None of them waits for the old node, whose fault may be the reason for the run."""
         old = self.params.old
         voters = observed.membership.voters
         return [
             finding("target-voter", old in voters, are("voter", voters), f"node {old} is a voter"),
             self._new_node(observed),
             self._new_address(observed),
-            one_leader(observed),
-            config_settled(observed, old),
+            one_leader(observed if observed.leads(old) else observed.without(old)),
+            config_settled(observed, None),
             others_healthy(observed, old),
             no_other_recovering(observed, old),
             quorum_without_target(observed, old),
             *intact_copy(observed, [old]),
-            no_lock(observed, old, lock_holder),
+            space_to_join(session, observed, self.params.new, self.params.address),
+            no_lock(observed, NO_NODE, lock_holder),
         ]
 
     def _new_node(self, observed: Observation) -> Finding:
@@ -200,7 +204,7 @@ class ReplaceNode(Runbook):
         begun = time.monotonic()
         why_not = wait_for_learner(run, new, self.params)
         if why_not:
-            hint = f"check that node {new} runs with an empty data directory, and is reachable at {self.params.address.raft}"
+            hint = f"check that node {new} has an empty data directory and free space, and is reachable at {self.params.address.raft}"
             raise CtlError("not_observed", why_not, hint=hint)
         seconds = self.state.catch_up_s = round(time.monotonic() - begun, 3)
         return f"node {new} has caught up in {human_seconds(seconds)}"

@@ -163,7 +163,7 @@ class RollingRestart(Runbook):
         findings = [
             finding("target-member", not unknown and bool(to_restart), are("member", members), "all nodes are members"),
             one_leader(observed),
-            config_settled(observed, None),
+            config_settled(observed, NO_NODE),
             _settings_valid(observed, to_restart),
             all_healthy(observed),
             no_other_recovering(observed, NO_NODE),

@@ -21,6 +21,8 @@ from raftctl.runbook.steps.goal import expect_same_members, is_settled, leader_o
 ARM_TTL_S: Final = 600.0
 """The lifetime of the permission to rejoin, so that the permission expires if raftctl is killed."""
 BARRIER_WAIT_S: Final = 10.0
+_ADD_WAIT_S: Final = 0.2
+"""The leader would wait until a new learner has caught up, but a run follows that itself. 0 means the leader's default."""
 _POLL_EVERY_S: Final = 0.05
 """Writes in progress end within milliseconds."""
 
@@ -113,7 +115,7 @@ def add_learner(run: Run, node: int, address: Address) -> None:
 
     def add(observed: Observation) -> None:
         if observed.role(node) == Role.NONE:
-            run.session.engine.add_learner(node, address, expect=expect_same_members(observed), wait_s=0.0)
+            run.session.engine.add_learner(node, address, expect=expect_same_members(observed), wait_s=_ADD_WAIT_S)
 
     def is_member(observed: Observation) -> bool:
         return is_settled(observed) and observed.role(node) != Role.NONE

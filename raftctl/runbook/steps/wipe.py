@@ -43,6 +43,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.texts.wording import KEPT_FOR_UNDO, KEPT_UNTIL_MEMBER
 from raftctl.cluster.models import EngineRun, LogId, NodeStatus, Retired, RetiredList
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_answering
@@ -51,6 +52,7 @@ from raftctl.runbook.state import State
 from raftctl.runbook.steps.catch_up import CatchUp
 from raftctl.runbook.steps.digest_proof import Proof
 from raftctl.runbook.steps.goal import retry_on_leader_change
+from raftctl.session import Session
 from raftctl.text import printable
 
 _RETIRED: Final = re.compile(r"retired-[0-9TZ-]+")
@@ -268,6 +270,18 @@ def check_wipe_while_stopped(run: Run, state: WipeState, target: int) -> None:
 def recovers(status: NodeStatus, order: WipeOrder) -> bool:
     """Return whether the node is still recovering up to the barrier of this order, which proves that it was wiped."""
     return status.recovering is not None and status.recovering.until == order.recover_until
+
+
+def discardable_bytes(session: Session, target: int) -> int | None:
+    """Return the space that a wipe and `discard_retired` would free together, or None if the node does not measure it."""
+    space = session.engine.space([target])[target]
+    if isinstance(space, CtlError):
+        return None
+    listing = session.engine.retired([target])[target]
+    if isinstance(listing, CtlError):
+        return None
+    kept_bytes = sum(one.size_bytes for one in listing.items if one.kept not in {None, KEPT_FOR_UNDO, KEPT_UNTIL_MEMBER})
+    return space.log_bytes + space.state_bytes + space.snapshot_bytes + max(0, space.retired_bytes - kept_bytes)
 
 
 def discard_retired(run: Run, target: int) -> None:

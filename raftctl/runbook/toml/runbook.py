@@ -136,7 +136,7 @@ class FileRunbook(Runbook):
             what=f"run {self._file.name} on cluster {observed.cluster}",
             findings=[
                 one_leader(observed),
-                config_settled(observed, None),
+                config_settled(observed, NO_NODE),
                 all_healthy(observed, overridable=True),
                 no_lock(observed, NO_NODE, lock_holder),
             ],

@@ -59,6 +59,26 @@ def test_a_change_while_another_one_is_under_way_is_refused(cluster, raftctl, cl
     assert "config-settled" in raftctl("member remove 3 --yes --confirm demo -o json", code=5).error["rule_ids"]
 
 
+@pytest.mark.parametrize("line", ["remove 4", "remove 3", "demote 3"])
+def test_a_member_that_receives_a_snapshot_blocks_no_removal(cluster, raftctl, line):
+    cluster.add_learner()
+    cluster.target(4).update(state="snapshot", matching=None)
+    cluster.nodes[4]["membership"] = {"configs": [], "log_id": None}
+    cluster.down[3] = REFUSED
+    raftctl(f"member {line} --dry-run")
+
+
+def test_the_test_write_does_not_wait_for_the_voter_that_leaves(cluster, raftctl, clock):
+    def write(_request):
+        cluster.nodes[1]["waiting_ms"] = {"3": 1}
+        cluster.target(3).update(state="snapshot", matching=None)
+        return httpx.Response(200, json={"log_id": log_id(100)})
+
+    cluster.answers("/v1/barrier", write)
+    raftctl("member demote 3 --yes --confirm demo")
+    assert len(cluster.requests) < 50
+
+
 def test_a_learner_is_removed_with_a_yes(cluster, raftctl):
     cluster.add_learner()
 

@@ -20,7 +20,13 @@ from raftctl.checks.member_rules import (
     tolerance_left,
     voters_up_without,
 )
-from raftctl.checks.space_rules import enough_space, fits_only_without_old_data, space_after_purge, space_for_fewer_voters
+from raftctl.checks.space_rules import (
+    enough_space,
+    fits_only_without_old_data,
+    space_after_purge,
+    space_for_fewer_voters,
+    space_on_new_member,
+)
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.polls import (
@@ -113,6 +119,10 @@ def test_the_membership_must_be_settled(observed, verdict, words):
     assert words in found.measured
 
 
+def test_a_change_of_members_waits_for_no_member():
+    assert config_settled(poll(own={2: OUTDATED}), None).verdict == "ok"
+
+
 def heard(millis, *, timeout_ms=None):
     return poll(own={1: {"election_timeout_max_ms": timeout_ms}}, replication={2: {"last_ack_ms_ago": millis}})
 
@@ -173,6 +183,8 @@ def test_an_override_is_offered_only_if_a_voter_is_ill(silent, is_offered):
         "another has lost entries": (poll(replication={2: REVERTED}), "fail"),
         "another may lose entries": (poll(replication={2: ARMED}), "fail"),
         "only the target": (poll(own={3: RECOVERING}, replication={3: REVERTED | ARMED}), "ok"),
+        "a new learner awaits its snapshot": (poll(learners=1, own={4: {"birth": "blank"}}), "ok"),
+        "a learner has lost its directory": (poll(learners=1, own={4: BLANK}), "fail"),
         "a blank node is no member": (poll(4, membership={"configs": [[1, 2, 3]]}, own={4: BLANK}), "ok"),
     },
 )
@@ -420,6 +432,7 @@ def lacking(missing_bytes, target=OLD_DATA, store=STORE):
         "the leader's file if it reports no store": ({"kv": None}, STORE, FILE),
         "the leader's file if it has applied nothing": (OLD_DATA | {"applied": None}, STORE, FILE),
         "the leader's rows if no file is measured": ({"kv": UNMEASURED}, UNMEASURED, ROWS),
+        "its log too": (OLD_DATA | {"version": "0.8.0", "log_bytes": 7}, STORE, OLD_FILE + 7),
         "nothing if its release cannot discard": (OLD_DATA | {"version": "0.4.0"}, STORE, 0),
     },
 )
@@ -427,6 +440,40 @@ def test_discarded_data_counts_as_free_space(target, store, old_bytes):
     found = [enough_space(lacking(missing, target, store), 3, discards=True) for missing in (old_bytes + 1, old_bytes)]
     assert [one.verdict for one in found] == ["fail", "ok"]
     assert {"without the old data" in one.measured for one in found} == {old_bytes > 0}
+
+
+def test_the_size_that_the_node_has_measured_replaces_the_estimate():
+    assert [enough_space(lacking(7), 3, discards=True, old_bytes=old).verdict for old in (6, 7)] == ["fail", "ok"]
+
+
+@pytest.mark.parametrize(("full", "verdict"), [((1,), "ok"), ((1, 2), "fail")])
+def test_the_space_of_the_successor_counts_if_the_target_leads(full, verdict):
+    assert enough_space(poll(leader=3, own={node: {"free_bytes": 5} for node in full}), 3).verdict == verdict
+
+
+@pytest.mark.parametrize(("missing", "verdict"), [(0, "ok"), (1, "warn")])
+def test_a_rebuild_warns_if_the_reserve_will_not_fit(missing, verdict):
+    reserve = {"version": "0.8.0", "reserve": {"reserve_bytes": 500 * MIB, "available_bytes": 500 * MIB}}
+    assert enough_space(with_store(CHECKPOINT | reserve, {"free_bytes": FILE + 500 * MIB - missing}), 3).verdict == verdict
+
+
+@cases(
+    "free, flow, verdict",
+    {
+        "all fits": (FILE + SPACE_RESERVE_BYTES, None, "ok"),
+        "the reserve does not fit": (FILE + SPACE_RESERVE_BYTES - 1, None, "warn"),
+        "the transfer just fits": (FILE + BULK_RESERVE_BYTES, None, "warn"),
+        "the transfer does not fit": (FILE + BULK_RESERVE_BYTES - 1, None, "fail"),
+        "the disk reports no size": (0, None, "ok"),
+        "a member that has a part of the data": (FILE, "snapshot", "warn"),
+        "a member that has all data": (SPACE_RESERVE_BYTES, "replicate", "ok"),
+    },
+)
+def test_a_new_member_needs_space_for_the_data_and_should_have_its_reserve(free, flow, verdict):
+    own = {1: CHECKPOINT | {"kv": STORE, "version": "0.4.0"}, 4: {"free_bytes": free, "version": "0.4.0"}}
+    with_learner = poll(learners=1, own=own, replication={4: {"state": flow or "probe"}})
+    observed = with_learner if flow else poll(own=own)
+    assert space_on_new_member(observed, with_learner.status(4)).verdict == verdict
 
 
 def test_without_a_leader_the_target_needs_the_reserve_whatever_it_discards():

@@ -217,6 +217,46 @@ def test_a_dead_voter_is_replaced(cluster, raftctl):
     assert [1, 2, 4] == cluster.voters
 
 
+@pytest.mark.parametrize(
+    "fault", [{"leader": None}, {"recovering": {"until": log_id(100)}}, {"membership": {"configs": [[1, 2]]}}]
+)
+def test_no_rule_of_a_replacement_waits_for_the_old_node(cluster, raftctl, fault):
+    cluster.nodes[3] |= fault
+    raftctl(f"{REPLACE} --dry-run")
+
+
+@pytest.mark.parametrize("line", [REPLACE, f"member add {NEW} --yes", f"member add {NEW} --voter --yes"])
+@pytest.mark.parametrize(
+    ("free_bytes", "code", "verdict"), [(10**9, 0, "ok"), (2 * 10**8 + 1, 0, "warn"), (10**8, 5, "fail")]
+)
+def test_the_space_of_a_new_node_is_checked(cluster, raftctl, line, free_bytes, code, verdict):
+    cluster.nodes[1]["kv"] = {"keys": 0, "bytes": 10**8, "file_bytes": 10**8}
+    cluster.nodes[4]["free_bytes"] = free_bytes
+    rules = raftctl(f"{line} --dry-run -o json", code=code).data["rules"]
+    assert [one["verdict"] for one in rules if one["rule"] == "space"] == [verdict]
+
+
+@pytest.mark.slow
+def test_an_override_holds_for_every_step_of_an_addition(cluster, raftctl):
+    cluster.nodes[1]["kv"] = {"keys": 0, "bytes": 10**8, "file_bytes": 10**8}
+    cluster.nodes[4]["free_bytes"] = 10**8
+    raftctl(f"member add {NEW} --voter --yes --override space")
+    cluster.sins.remove("3 voters became 4")
+    assert cluster.voters == [1, 2, 3, 4]
+
+
+@pytest.mark.slow
+def test_the_leader_is_not_left_to_wait_until_the_new_node_has_caught_up(cluster, raftctl):
+    def add(request):
+        waits.append(request.url.params.get("wait"))
+        return cluster._membership_learners(1, {"id": 4})
+
+    waits = []
+    cluster.answers("/v1/membership/learners", add)
+    raftctl(REPLACE)
+    assert waits == ["200ms"]
+
+
 @pytest.mark.slow
 def test_a_new_node_that_does_not_catch_up_is_taken_out_again(cluster, raftctl, clock):
     def stays_behind(_request):

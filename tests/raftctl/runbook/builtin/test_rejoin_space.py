@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import httpx
 import pytest
 
+from raft_engine.common.texts.wording import KEPT_FOR_UNDO
 from tests.raftctl.fake_cluster import problem
 from tests.raftctl.killing import the_run
 from tests.raftctl.rejoin_cluster import LINE, WELL, RejoinCluster
@@ -32,6 +34,25 @@ def test_the_refusal_names_a_command_that_works(cluster, raftctl, flow):
 def test_nothing_is_deleted_if_that_cannot_help(cluster, raftctl, status):
     cluster.nodes[3] |= status
     assert raftctl(f"{DISCARD} -o json", code=5).error["rule_ids"] == ["space"]
+
+
+@pytest.mark.parametrize(
+    ("part", "kept", "code"),
+    [
+        ("log_bytes", None, 0),
+        ("snapshot_bytes", None, 0),
+        ("retired_bytes", KEPT_FOR_UNDO, 0),
+        ("retired_bytes", "it may be the only copy", 5),
+        ("other_bytes", None, 5),
+    ],
+)
+def test_all_that_the_run_deletes_counts_as_free(cluster, raftctl, part, kept, code):
+    cluster.nodes[3] |= {"free_bytes": 1000, "state": "shutdown"}
+    space = httpx.Response(200, json={"state_bytes": 10**9, part: 10**8})
+    retired = httpx.Response(200, json={"items": [{"name": "retired-1", "size_bytes": 10**8, "kept": kept}]})
+    cluster.answers("/v1/node/space", *[space] * 9, method="GET")
+    cluster.answers("/v1/node/retired", *[retired] * 9, method="GET")
+    raftctl(f"{DISCARD} --dry-run", code=code)
 
 
 def test_a_failure_after_the_deletion_is_not_rolled_back(cluster, raftctl):
