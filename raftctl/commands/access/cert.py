@@ -40,6 +40,7 @@ from raftctl.credentials.certificate_folder import (
     wanted_node,
 )
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine
+from raftctl.credentials.machine_notes import notes_of
 from raftctl.credentials.machines import context_of, machines_of
 from raftctl.credentials.renewal import FOLDER
 from raftctl.credentials.tokens import as_typed, check_role, checked_prefixes, owner_name
@@ -84,8 +85,13 @@ def ca(
         session.output.note(f"Copy {authority}, but never ca.key, to every client.")
 
 
+def _decommissioned(folder: CertificateFolder) -> set[str]:
+    """Return the stems of the removed nodes whose machines are disabled or gone."""
+    return {f"node-{node_id}" for node_id in notes_of(folder).decommissioned}
+
+
 def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
-    dropped = [one.subject for one in folder.drop_earlier_authorities()]
+    dropped = [one.subject for one in folder.drop_earlier_authorities(unused=_decommissioned(folder))]
     path = folder.certificate("ca")
     would = "would trust" if session.flags.dry_run else "trusts"
     text = f"{path} {would} only the newest CA; dropped: {', '.join(dropped) or 'none'}"
@@ -309,7 +315,8 @@ def renew(
         stems = [_stem_to_renew(folder, name, [*nodes, *clients]) for name in names]
     else:
         admitted = [stem for stem in clients if folder.lines_of(stem)]
-        stems = [*nodes, *admitted]
+        decommissioned = _decommissioned(folder)
+        stems = [stem for stem in (*nodes, *admitted) if stem not in decommissioned]
     if not stems:
         message = f"there are no certificates to renew in {folder.path}"
         raise CtlError("not_found_here", message, hint="pass the certificate directory with --dir")

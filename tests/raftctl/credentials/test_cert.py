@@ -118,6 +118,17 @@ def test_a_renewed_node_keeps_its_addresses_and_gets_another_key(raftctl, folder
     assert "10.0.0.1" not in names_of(folder / "node-1.crt")
 
 
+def test_a_decommissioned_node_is_renewed_only_by_name_and_keeps_no_earlier_authority(raftctl, folder):
+    raftctl("cert node 1=10.0.0.1 2=10.0.0.2")
+    (folder / "tokens").write_text("# decommissioned: node 2\n")
+    key = (folder / "node-2.key").read_bytes()
+    for line in ("cert ca --renew", "cert renew", "cert ca --drop-earlier"):
+        raftctl(line)
+    assert (folder / "node-2.key").read_bytes() == key
+    raftctl("cert renew node-2")
+    assert (folder / "node-2.key").read_bytes() != key
+
+
 def test_the_hint_for_a_node_that_exists_keeps_the_typed_hosts(raftctl, folder):
     raftctl("cert node 1=10.0.0.1")
     [again, _unchanged] = raftctl("cert node 1=10.0.0.9,n1.example.com -o json", code=5).error["hint_commands"]
