@@ -102,7 +102,7 @@ def _status_columns(observed: Observation, *, wide: bool) -> list[Column]:
     columns += [Column(title, right=True, spare=spare) for title, spare in _position_columns(observed).items()]
     columns.append(Column("LAG", right=True, spare=_ALWAYS_SHOWN))
     if wide:
-        columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=10)]
+        columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=1)]
     return columns
 
 

@@ -60,6 +60,13 @@ def test_a_refusal_fits(cluster, screen, line, down):
     assert_fits(screen(line)[1])
 
 
+def test_the_wide_status_keeps_the_versions(cluster, screen):
+    cluster.nodes[3]["version"] = "0.7.1"
+    shown = screen("status -o wide")[1]
+    assert_fits(shown)
+    assert re.search(r"(?m)^ +3 .* 0\.7\.1 ", shown)
+
+
 def test_only_the_rules_that_fail_are_shown(cluster, screen):
     cluster.nodes[3]["free_bytes"] = 1000
     shown = screen("rejoin-node 3")[1]
