@@ -258,7 +258,7 @@ def _join_and_advise(site: Site, cluster_id: str, members: Membership | None) ->
     old_data_name = join(site, cluster_id)
     node_id = site.node_id
     member = f"{node_id}={site.address.raft},{site.address.management}"
-    add = f"raftctl member add {member}, then raftctl member promote {node_id}"
+    add = f"raftctl member add {member} --voter"
     say(f"node {node_id} is empty, and waits to be added to cluster {cluster_id}")
     if members is None:
         say(f"start it; if raftctl nodes lists no node {node_id}: {add}")

@@ -271,9 +271,8 @@ class Member:
     def _not_added(self) -> Alarm:
         detail = f"this node is empty, and waits to be added to cluster {self.identity.cluster_id}"
         address = f"{self.me.node_id}={self.address.raft},{self.address.management}"
-        return Alarm(
-            "not_added", detail, Hint(run("on a node of that cluster", "raftctl member add", address)), self.me.node_id
-        )
+        hint = Hint(run("on a node of that cluster", "raftctl member add", address, "--voter"))
+        return Alarm("not_added", detail, hint, self.me.node_id)
 
     # -- the engine --------------------------------------------------------------------------------
 

@@ -39,7 +39,7 @@ _HINTS: Final = {
     "superseded": Hint(
         "its data is kept",
         "to bring this machine into that cluster, stop the node, move its directory away, start it with an empty one",
-        run("then", "raftctl member add ID=RAFT,URL"),
+        run("then", "raftctl member add ID=RAFT,URL --voter"),
     ),
     "tls_not_required": 'pass "mode": "require" in tls= on every node, and restart the nodes one at a time',
     "expired_accepted": "renew the expired certificates, remove accept_expired from tls=, and restart the node",

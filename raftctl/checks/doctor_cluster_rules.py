@@ -24,11 +24,13 @@ from raftctl.checks.recovery_advice import (
     FOR_SILENT_LEADER,
     TO_GROW,
     is_former_endpoint,
+    to_add,
     to_add_again,
     to_begin,
     to_move,
     to_restore_all,
     to_restore_quorum,
+    waiting_nodes,
 )
 from raftctl.cluster import pods
 from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
@@ -197,10 +199,17 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(Severity.WARN, evidence, _bring_back(observed))
     elif quorum.voters < 3:
         evidence = f"a cluster of {counted(quorum.voters, 'voter')} tolerates no failure"
-        learners = observed.membership.learners
-        grow = f"follow {pods.ADD}" if observed.is_in_pods else TO_GROW
-        fix = Command("member promote", learners[0]) if learners else grow
-        yield Diagnosis(Severity.INFO, evidence, fix)
+        yield Diagnosis(Severity.INFO, evidence, _to_reach_three_voters(observed))
+
+
+def _to_reach_three_voters(observed: Observation) -> Hint:
+    """Return how to get more voters, preferably from the nodes that already run."""
+    missing_count = 3 - observed.quorum.voters
+    if learners := observed.membership.learners:
+        return Command("member promote", *learners[:missing_count])
+    if waiting := waiting_nodes(observed):
+        return to_add(observed, waiting)
+    return f"follow {pods.ADD}" if observed.is_in_pods else TO_GROW
 
 
 def _up(observed: Observation) -> str:
@@ -285,7 +294,7 @@ def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
         if is_outside and is_running and status.node_id not in facts.leftovers.nodes:
             evidence = "is running, but is not a member of the cluster"
             stop = f"remove its pod and its volume ({pods.REMOVE})" if facts.now.is_in_pods else "stop its process"
-            fix = Advice(stop, to_add_again(status))
+            fix = Advice(stop, to_add_again(facts.now, status))
             yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
 
 

@@ -26,6 +26,7 @@ from raftctl.checks.doctor_space_rules import fix_for_disk
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
 from raftctl.checks.member_rules import permission_expiry
 from raftctl.checks.recovery_advice import (
+    for_lost_machine,
     for_missing_directory,
     for_new_incarnation,
     for_older_copy,
@@ -36,6 +37,7 @@ from raftctl.checks.recovery_advice import (
     to_join,
     to_move,
     to_tell,
+    waiting_nodes,
 )
 from raftctl.checks.space_rules import fits_only_without_old_data
 from raftctl.cluster import pods
@@ -120,9 +122,7 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> _Fixes:
     others = Advice(
         f"if it is running, check the firewall for {node.management}", to_check_dns(node.management, node.node_id)
     )
-    if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
-        others = Advice(others, "if its machine is permanently lost", Command("replace-node", node.node_id, with_=URL))
-    return _Fixes(likely, others=Advice(others, _if_moved(facts, node)))
+    return _Fixes(likely, others=Advice(others, for_lost_machine(facts.now, node.node_id), _if_moved(facts, node)))
 
 
 def _to_reach_pod(facts: DoctorInput, node: NodeReport, pod: pods.Pod) -> _Fixes:
@@ -383,9 +383,16 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _stalls(observed: Observation) -> Iterator[Diagnosis]:
     leader = observed.leader
     for node in _stalled_nodes(observed):
-        if leader is not None and leader.node_id == node and leader.out_of_service:
+        is_leader_out_of_service = leader is not None and leader.node_id == node and leader.out_of_service
+        if is_leader_out_of_service or _rejects_snapshot(observed, node):
             continue  # its alarm has the fix
         yield Diagnosis(Severity.BAD, observed.stall(node), _for_stall(observed, node), node=node)
+
+
+def _rejects_snapshot(observed: Observation, node: int) -> bool:
+    """Return whether a node cannot install the leader's snapshot, so that waiting does not help it."""
+    status = observed.status(node)
+    return status is not None and status.has_alarm("snapshot_rejected")
 
 
 def _stalled_nodes(observed: Observation) -> list[int]:
@@ -396,7 +403,7 @@ def _replication_problems(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the nodes that the leader sees receiving a snapshot, having lost entries, or lagging."""
     stalled = _stalled_nodes(facts.now)
     for node, target in facts.now.targets.items():
-        if facts.now.is_misplaced(node):
+        if facts.now.is_misplaced(node) or _rejects_snapshot(facts.now, node):
             continue
         if target.state == Flow.SNAPSHOT:
             done = f"{human_bytes(target.snapshot_sent_bytes)} of {human_bytes(target.snapshot_size_bytes)}"
@@ -433,6 +440,8 @@ def _needs_snapshot(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     leader = facts.now.leader
     for node, target in facts.now.targets.items():
+        if _rejects_snapshot(facts.now, node):
+            continue
         purged = index_of(leader.purged if leader is not None else None)
         if target.matching is not None and target.matching.index < purged and target.state != Flow.SNAPSHOT:
             evidence = f"has entries up to {index_of(target.matching)}, but the log of the leader starts at {purged + 1}"
@@ -564,7 +573,8 @@ def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> boo
     if alarm.code == "removed":  # `strangers` for a non-member, and `life` for a new incarnation
         return facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)
     if alarm.code in _OF_INCARNATION:  # `life`, and `one-cluster` or `one-node-per-id` for a misplaced node
-        return _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or _NO_NODE)
+        waits_to_be_added = alarm.code == "not_added" and status in waiting_nodes(facts.now)
+        return waits_to_be_added or _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or _NO_NODE)
     return False
 
 

@@ -35,6 +35,7 @@ Source: docs/rejoin.md.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from raft_engine.common.settings.deployment import SHIPPED
@@ -136,24 +137,33 @@ def is_former_endpoint(observed: Observation, node: NodeReport) -> bool:
     return observed.knows_members and all(observed.status(member) for member in observed.membership.nodes)
 
 
-def to_add(status: NodeStatus) -> Command:
-    """Return the command that adds a node to the cluster."""
-    return Command("member add", _member_argument(status))
+def waiting_nodes(observed: Observation) -> list[NodeStatus]:
+    """Return the empty nodes that are no members of an existing cluster."""
+    members = observed.membership.members
+    return [status for status in observed.statuses if members and not status.is_started and status.node_id not in members]
 
 
-def to_add_again(status: NodeStatus) -> Advice:
+def to_add(observed: Observation, nodes: Sequence[NodeStatus]) -> Command:
+    """Return the command that adds nodes. They become voters if the cluster has too few, or then tolerates more failures."""
+    voter_count = len(observed.membership.voters)
+    becomes_odd = (voter_count + len(nodes)) % 2 == 1
+    return Command("member add", *map(_member_argument, nodes), voter=voter_count < 3 or len(nodes) > 1 or becomes_odd)
+
+
+def to_add_again(observed: Observation, status: NodeStatus) -> Advice:
     """Return how a running node that is no member, for example because it was removed, becomes one."""
     first = "to add it, start it with an empty data directory, then" if status.is_started else "to add it"
-    return Advice(first, to_add(status))
+    return Advice(first, to_add(observed, [status]))
 
 
 def to_join(observed: Observation, status: NodeStatus) -> Advice:
-    """Return how to add an empty node: as a further member, or in the place of an unreachable voter."""
+    """Return how to add an empty node: together with the others that wait, or in the place of an unreachable voter."""
+    add = to_add(observed, waiting_nodes(observed) or [status])
     silent = [node for node in observed.membership.voters if observed.status(node) is None]
     if not silent or observed.is_in_pods:  # a StatefulSet cannot give up a pod in its middle
-        return Advice(to_add(status))
+        return Advice(add)
     replace = Command("replace-node", silent[0], with_=_member_argument(status))
-    return Advice(to_add(status), f"or, if the machine of node {silent[0]} is gone", replace)
+    return Advice(add, f"or, if the machine of node {silent[0]} is gone", replace)
 
 
 def to_move(observed: Observation, status: NodeStatus) -> Advice:
@@ -280,7 +290,16 @@ def for_silent_node(observed: Observation, node: int) -> Advice:
         return _to_return_with_data_or_empty(observed, node, Advice(pods.IF_NEW, pod.to_start), emptied)
     start = "start or restart its process with its old data directory"
     start_empty = "only if that directory is lost, start the node with an empty one"
-    return _to_return_with_data_or_empty(observed, node, start, start_empty)
+    return Advice(_to_return_with_data_or_empty(observed, node, start, start_empty), for_lost_machine(observed, node))
+
+
+def for_lost_machine(observed: Observation, node: int | None) -> Advice:
+    """Return how to replace a voter that does not answer. There is no advice for any other node, or without a quorum."""
+    if node is None or node not in observed.membership.voters or not observed.quorum.reached:
+        return Advice()
+    if observed.status(node) is not None or observed.answers_only_leader(node):
+        return Advice()
+    return Advice("if its machine is permanently lost", Command("replace-node", node, with_=URL))
 
 
 def for_needed_voter(observed: Observation, node: int, *, is_local: bool) -> Advice:

@@ -112,7 +112,7 @@ def _identity(observed: Observation, target: int) -> Finding:
     if status is None:
         return _identity_of_silent(observed, target)
     if observed.knows_members and target not in observed.membership.members:
-        return finding("identity", False, f"node {target} is not a member", _SAME_NODE, hint=to_add_again(status))
+        return finding("identity", False, f"node {target} is not a member", _SAME_NODE, hint=to_add_again(observed, status))
 
     incarnations = observed.membership.incarnations.get(target, ())
     expected = f"expected: {_abbreviated(incarnations)}" if incarnations else "none expected"

@@ -12,6 +12,7 @@ from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raftctl.advice import Advice, Command, Hint, Placeholder
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import NodeStatus, Space, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.text import human_bytes, node_list
@@ -50,7 +51,7 @@ def to_free_space(facts: DoctorInput, status: NodeStatus, short: Sequence[NodeSt
         _to_purge(facts, status, short),
         _for_retired_data(facts, status),
         "free disk space by deleting other files, or enlarge the disk" if may_have_other_files else "enlarge the disk",
-        _to_delete_keys(facts.now, status),
+        _to_delete_keys(facts.now, status, short),
     )
 
 
@@ -131,10 +132,22 @@ def _has_run(facts: DoctorInput) -> bool:
     return bool(facts.unfinished_runs) or any(status.run for status in facts.now.statuses)
 
 
-def _to_delete_keys(observed: Observation, status: NodeStatus) -> Advice:
+def _has_quorum_with_space(observed: Observation, short: Sequence[NodeStatus]) -> bool:
+    """Return whether the voters that have space are a quorum, or would be one if all of them were up."""
+    voters = observed.membership.voters
+    lacking = {status.node_id for status in short}
+    if observed.is_store_full:  # the leader may know of shortages that raftctl cannot see
+        lacking.update(filter(observed.answers_only_leader, voters))
+    return len(set(voters) - lacking) >= majority(len(voters))
+
+
+def _to_delete_keys(observed: Observation, status: NodeStatus, short: Sequence[NodeStatus]) -> Advice:
+    """Return how to delete keys, but only if the whole cluster lacks space, and the node would apply the deletion."""
     if status.application or (status.data_bytes or 0) < _WORTH_A_STEP_BYTES:
         return Advice()
     if observed.leader is None or not observed.quorum.takes_writes:
+        return Advice()
+    if _has_quorum_with_space(observed, short) or not observed.is_up(status.node_id):
         return Advice()
     if (reserve := status.reserve) is not None and status.has_checkpoint:
         would_be_available = reserve.available_bytes + max(status.file_bytes, status.data_bytes or 0)

@@ -45,7 +45,7 @@ def check_member(observed: Observation, node: int) -> None:
 
 def _for_non_member(observed: Observation, node: int) -> Advice:
     status = observed.status(node)
-    return see("nodes") if status is None or observed.is_etcd else to_add_again(status)
+    return see("nodes") if status is None or observed.is_etcd else to_add_again(observed, status)
 
 
 def has_leader(observed: Observation) -> Finding:

@@ -350,7 +350,7 @@ def test_a_backup_is_restored_on_machines_with_old_data(lived_in: LivedIn):
             "new-cluster .*--join", on(lived_in, node_id) | {"CLUSTER_ID": lived_in[1].status()["cluster_id"]}
         )
         lived_in[node_id].start()
-        for advice in re.findall(r"raftctl member (?:add|promote) \S*\d", said.stdout + said.stderr):
+        for advice in re.findall(r"raftctl member add \S+ --voter", said.stdout + said.stderr):
             page.type(advice)
     assert lived_in.leader().status()["membership"]["configs"] == [[1, 2, 3]]
     assert_sound(lived_in, load)

@@ -10,7 +10,7 @@ from raftctl.actions.backups.backup_file import require_file
 from raftctl.actions.perform import approve
 from raftctl.actions.recovery.new_cluster import RestorePlan, choose_context, plan_restore, upload_backup
 from raftctl.advice import FILE, HOST, URL, Advice, Command
-from raftctl.cluster.models import Address
+from raftctl.cluster.models import Address, NodeStatus
 from raftctl.commands.backups.etcd_restore import restore_etcd
 from raftctl.commands.member_addresses import ask_members, urls_of
 from raftctl.commands.options import argument, option
@@ -55,7 +55,7 @@ def restore(
         restore_etcd(session, file, member or [], driver=driver, program=etcdutl, bump=bump_revision or BUMP)
         return
     if file is None or not member:
-        raise _missing("argument FILE" if file is None else "option --member")
+        raise _missing(session, file)
     require_file(file)
     choose_context(session, urls_of(member))
     members = ask_members(session, member)
@@ -83,10 +83,34 @@ def _require_one_source(file: Path | None, *, from_survivor: bool) -> None:
         raise usage("pass either a snapshot file or --from-survivor", hint)
 
 
-def _missing(parameter: str) -> CtlError:
-    onto_empty = Command("backup restore", FILE, member=URL)
-    into_running = Command("backup restore-keys", help=True)
-    return usage(f"missing {parameter}", Advice("for empty nodes", onto_empty, "for a running cluster", into_running))
+def _missing(session: Session, file: Path | None) -> CtlError:
+    """Return the error for a command without a file or without members. Its hint names all nodes, if they are known."""
+    into_running = Advice("for a running cluster", Command("backup restore-keys", help=True))
+    if urls := _endpoints_without_data(session, cluster_id=""):
+        onto_empty = Advice("to restore on all nodes", Command("backup restore", file or FILE, member=urls))
+    else:
+        onto_empty = Advice("for empty nodes, name each node", Command("backup restore", file or FILE, member=[URL] * 3))
+    return usage("missing argument FILE" if file is None else "missing option --member", Advice(onto_empty, into_running))
+
+
+def _endpoints_without_data(session: Session, cluster_id: str) -> list[str]:
+    """Return the URLs of the empty nodes among the endpoints, and the endpoints that give no status.
+
+    The list is empty if no empty node answers, or if a node belongs to another cluster than `cluster_id`. An empty node
+    may then be a member of that cluster that has lost its disk.
+    """
+    try:
+        endpoints = session.settings.endpoints_if_any
+        answers = session.engine_at(endpoints).statuses_at(endpoints) if endpoints else {}
+    except CtlError:
+        return []  # the URLs serve only a hint
+    statuses = {url: answer for url, answer in answers.items() if isinstance(answer, NodeStatus)}
+    empty = {
+        status.node_id: status.advertised.management or url for url, status in statuses.items() if not status.cluster_id
+    }
+    if not empty or any(status.cluster_id not in {"", cluster_id} for status in statuses.values()):
+        return []
+    return [*empty.values(), *(url for url in answers if url not in statuses)]
 
 
 def _add_other_members(session: Session, plan: RestorePlan, members: dict[int, Address]) -> None:
@@ -108,7 +132,8 @@ def _show_new_cluster(session: Session, plan: RestorePlan, voters: Sequence[int]
     state = "was already created from the backup" if plan.has_begun else "was created from the backup"
     view: list[Part] = [f"cluster {printable(plan.cluster)} ({plan.cluster_id[:8]}) of {node_list(voters)} {state}"]
     if len(voters) == 1:
-        view.append(Advice("to add more nodes", Command("member add", HOST)))
+        others = _endpoints_without_data(session, plan.cluster_id) or [HOST, HOST]
+        view.append(Advice("it tolerates no failure until it has more voters", Command("member add", *others, voter=True)))
     data = {
         "cluster": plan.cluster,
         "cluster_id": plan.cluster_id,

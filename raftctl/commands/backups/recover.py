@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
 from raftctl.actions.recovery.recovery_plan import plan_recovery
-from raftctl.advice import FILE, REPORT, Advice, Command
+from raftctl.advice import FILE, REPORT, URL, Advice, Command
 from raftctl.checks.recovery import TO_REPORT
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.commands.member_addresses import ask_members
@@ -79,9 +79,10 @@ def finish(
     }
     members |= ask_members(session, add or [])
     if members.keys() <= {recovery.chosen}:
+        lost = [member.management or URL for member in recovery.members if member.node_id not in members]
         raise usage(
             f"there is no node to add: node {recovery.chosen} is the only survivor of cluster {recovery.cluster}",
-            "start an empty node for each lost one, and pass it with --add URL",
+            Advice("start an empty node for each lost one, then", Command("recover finish", plan_file, add=lost or URL)),
         )
     params = GrowParams(
         cluster_id=recovery.new_cluster_id,

@@ -530,7 +530,7 @@ def test_what_a_node_says_is_no_part_of_a_command_that_is_to_be_copied():
     row = NodeReport(node_id=2, management="http://127.0.0.1:9102", status=other)
     found = examine(DoctorInput(before=observed, now=Observation(nodes=(*observed.nodes, row)))).found
     (fix,) = [str(one.fix) for one in found if one.rule == "strangers"]
-    assert fix.endswith("raftctl member add '2=a:1,http://x/;rm -rf ~'")
+    assert fix.endswith("raftctl member add '2=a:1,http://x/;rm -rf ~' --voter")
 
 
 def test_plain_http_to_another_machine_is_found():

@@ -532,6 +532,29 @@ def test_a_copied_machine_that_is_no_member_s_gets_an_id_of_its_own(cluster, raf
     assert f"raftctl -e {','.join(endpoints[1::2])} member add 4=127.0.0.1:9204,{url(4)}" == finding["fix"]
 
 
+def test_a_sole_voter_is_told_to_promote_both_learners(cluster, raftctl):
+    cluster.voters, cluster.learners = [1], [2, 3]
+    cluster.lead(1)
+    (finding,) = raftctl("doctor -o json").data["findings"]
+    Operator(cluster, raftctl).follow(finding["fix"], 0)
+    assert cluster.voters == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("voters", "empty", "are_voters"), [([1], [2, 3], True), ([1, 2], [3], True), ([1, 2, 3], [4], False)]
+)
+def test_one_command_adds_all_empty_nodes(cluster, raftctl, monkeypatch, voters, empty, are_voters):
+    monkeypatch.setattr(cluster, "_admit", lambda: None)  # it takes every empty node for a member
+    cluster.voters = voters
+    cluster.lead(1)
+    for node in empty:
+        cluster.starts_empty(node, alarms=[{"code": "not_added", "hint": "raftctl member add ID=RAFT,URL", "node": None}])
+    endpoints = ",".join(map(url, cluster.nodes))
+    findings = raftctl(f"-e {endpoints} doctor -o json", code=10).data["findings"]
+    added = {one["fix"].partition("member add ")[2] for one in findings if "member add" in one["fix"]}
+    assert added == {" ".join(f"{node}=127.0.0.1:920{node},{url(node)}" for node in empty) + " --voter" * are_voters}
+
+
 def test_an_endpoint_that_may_be_another_name_of_a_silent_member_is_not_called_retired(cluster, raftctl):
     raftctl.config.write_text(raftctl.config.read_text().replace(url(3), "http://127.0.0.1:9109"))
     cluster.down[3] = REFUSED

@@ -7,7 +7,7 @@ import pytest
 
 from raftctl.commands.observe import doctor
 from tests.messages import mentions
-from tests.raftctl.fake_cluster import REFUSED
+from tests.raftctl.fake_cluster import REFUSED, log_id
 
 MIB = 2**20
 FOR_KEYS = ["kv usage", "kv delete --prefix PREFIX"]
@@ -91,7 +91,32 @@ def test_an_older_node_is_described_by_its_status(cluster, found):
     cluster.nodes[2].update(version="0.6.0", free_bytes=MIB, log_bytes=64 * MIB, kv={"bytes": MIB, "file_bytes": 2 * MIB})
     (finding,) = found()
     assert mentions(finding["evidence"], "log 64.0 MiB, keys 2.0 MiB", "not report")
-    assert commands(finding) == ["purge-log --upto snapshot --node 2", *FOR_KEYS]  # a snapshot would not fit
+    assert commands(finding) == ["purge-log --upto snapshot --node 2"]  # a snapshot would not fit
+
+
+@pytest.mark.parametrize(("short", "down", "advised"), [([2], [], []), ([2], [3], []), ([2, 3], [], FOR_KEYS)])
+def test_keys_are_given_up_only_if_too_few_voters_have_space(cluster, found, short, down, advised):
+    fill(cluster, *short)
+    cluster.down |= dict.fromkeys(down, REFUSED)
+    assert commands(found()[0]) == advised
+
+
+def test_keys_are_given_up_for_a_full_store_of_which_only_the_leader_answers(cluster, found):
+    fill(cluster, 1, refuses_writes=True)
+    cluster.down |= {2: REFUSED, 3: REFUSED}
+    cluster.nodes[1]["election_timeout_max_ms"] = 1000
+    for node in (2, 3):
+        cluster.target(node).update(state="replicate", last_ack_ms_ago=1)
+    assert commands(found("store-full")[0]) == FOR_KEYS
+
+
+@pytest.mark.parametrize("state", ["snapshot", "probe"])
+def test_a_node_that_rejects_snapshots_is_not_waited_for(cluster, found, state):
+    cluster.nodes[1] |= {"purged": log_id(50), "waiting_ms": {"3": 60_000}, "stalled_members": [3]}
+    cluster.target(3).update(state=state, matching=log_id(10), lag=100_000)
+    assert found("lag")
+    cluster.nodes[3]["alarms"] = [{"code": "snapshot_rejected", "detail": "no space", "hint": "free space"}]
+    assert (found("lag"), found("needs-snapshot"), len(found("alarms"))) == ([], [], 1)
 
 
 @pytest.mark.parametrize(
@@ -117,8 +142,9 @@ def test_no_command_is_advised_that_needs_the_missing_quorum(cluster, found):
 
 
 def test_an_application_is_not_told_to_delete_keys(cluster, found):
-    fill(cluster, 2)
-    cluster.nodes[2].update(application="v1", reserve=None)
+    fill(cluster, 1, 2, 3)
+    for status in cluster.nodes.values():
+        status.update(application="v1", reserve=None)
     assert commands(found()[0]) == []
 
 

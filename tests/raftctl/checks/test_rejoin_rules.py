@@ -31,7 +31,8 @@ from tests.raftctl.polls import (
 )
 
 READMIT = ["rejoin-node 3"]
-ADD = ["member add 3=127.0.0.1:9203,http://127.0.0.1:9103"]
+READMIT_OR_REPLACE = [*READMIT, "replace-node 3 --with URL"]
+ADD = ["member add 3=127.0.0.1:9203,http://127.0.0.1:9103 --voter"]
 DIRECTORY_GONE = {"fatal": "moved", "fatal_code": "directory_gone"}
 EARLIER_INCARNATION = {"incarnation": "e" * 32}
 NO_MEMBER = {"configs": [[1, 2]], "incarnations": {}}
@@ -88,7 +89,7 @@ def test_a_dead_node_may_be_started_while_it_has_permission_to_rejoin(target):
 @cases(
     "observed, words, advised",
     {
-        "silent": (DEAD, "connection refused", READMIT),
+        "silent": (DEAD, "connection refused", READMIT_OR_REPLACE),
         "unknown": (poll(2), "no member", READMIT),
         "its directory is gone": (poll(own={3: DIRECTORY_GONE}), "moved", READMIT),
         "an older copy": (poll(own={3: OLDER_COPY}), "lost", READMIT),
@@ -256,7 +257,7 @@ def test_the_rules_that_refuse_a_blank_rejoin(observed, refused):
     "observed, starts, verdict, advised",
     {
         "a voter that the run starts": (DEAD, True, "ok", []),
-        "a voter that the run cannot start": (DEAD, False, "fail", READMIT),
+        "a voter that the run cannot start": (DEAD, False, "fail", READMIT_OR_REPLACE),
         "a learner": (poll(2, learners=1, silent=[3]), True, "fail", []),
         "an unknown node": (poll(2), True, "fail", []),
     },

@@ -10,7 +10,7 @@ from raftctl.session import Session
 from tests.messages import mentions
 from tests.raftctl.backups import KEYS, backup_of, member
 from tests.raftctl.endpoints import endpoints
-from tests.raftctl.fake_cluster import problem, url
+from tests.raftctl.fake_cluster import REFUSED, problem, url
 
 CLUSTER_ID = "c" * 32
 PATH = "/v1/new-cluster"
@@ -74,6 +74,25 @@ def test_a_node_that_does_not_lead_in_time_is_not_reported_as_silent(cluster, ra
     cluster.answers(PATH, without_a_leader, method="PUT")
     error = raftctl(f"backup restore {file} {member(1)} --yes --timeout 3s -o json", code=7).error
     assert (error["code"], mentions(error["message"], "node 1", "leader")) == ("not_observed", True)
+
+
+@pytest.mark.parametrize("down", [[], [3]])
+def test_the_hint_for_missing_members_names_every_node(cluster, raftctl, file, down):
+    cluster.down |= dict.fromkeys(down, REFUSED)
+    restore, _into_running = raftctl(f"backup restore {file} -o json", code=2).error["hint_commands"]
+    assert " ".join(restore) == f"raftctl backup restore {file} --member {url(1)} --member {url(2)} --member {url(3)}"
+
+
+def test_the_hint_for_missing_members_names_no_node_of_a_cluster_with_data(cluster, raftctl, file):
+    cluster.nodes[2]["cluster_id"] = CLUSTER_ID
+    assert "127.0.0.1" not in raftctl(f"backup restore {file} -o json", code=2).error["hint"]
+
+
+def test_a_restore_on_one_node_says_how_the_others_become_voters(cluster, raftctl, file):
+    others = {node: cluster.nodes[node] for node in (2, 3)}
+    begin(cluster, file)
+    cluster.nodes |= others
+    assert f"raftctl member add {url(2)} {url(3)} --voter" in raftctl(f"backup restore {file} {member(1)} --yes").out
 
 
 def test_a_repetition_says_that_it_restored_nothing(cluster, raftctl, file):
