@@ -30,7 +30,7 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.actions.reports.digest_wait import await_digests
 from raftctl.advice import Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, LockHolder
-from raftctl.checks.recovery_advice import for_needed_voter, has_lost_vote
+from raftctl.checks.recovery_advice import for_lost_machine, for_needed_voter, has_lost_vote
 from raftctl.checks.rejoin_rules import rules_to_start
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow
@@ -312,7 +312,7 @@ class _StartFirst(Rejoin):
         return findings
 
     def _driver(self, run: Run) -> Driver:
-        """Return a driver that need not be able to wipe. A dry run checks it."""
+        """Return a driver that need not be able to wipe."""
         return driver_of(run, self._target, self.params.driver, self.params.timeout_s)
 
     def start_process(self, session: Session, cluster: str) -> Observation:
@@ -342,6 +342,7 @@ class _StartFirst(Rejoin):
             cause.hint,
             Advice("if its log is damaged, start it with", serve_stopped),
             Advice("then", Command("rejoin-node", node, driver="http")),
+            for_lost_machine(run.client.observe(), node),
         )
         message = f"node {node} cannot be rebuilt, because it does not start: {cause.message}"
         return CtlError("refused", message, hint=hint, rule_ids=["identity"])

@@ -21,6 +21,7 @@ Source: docs/runbooks.md.
 
 from __future__ import annotations
 
+import copy
 import enum
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -35,13 +36,14 @@ from raftctl.actions.roles import check_role
 from raftctl.actions.settling import Settling, Starting
 from raftctl.advice import NO_ADVICE, Advice, Command, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, enforce, finding, refusal
+from raftctl.checks.recovery_advice import for_lost_machine
 from raftctl.checks.runs import command_of
 from raftctl.client.context_members import addresses_in
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.prompt import Tier, is_interactive
+from raftctl.output.prompt import Tier, is_interactive, missing_options
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import AS_REQUESTED, Plan, Run, Runbook
 from raftctl.runbook.journal import (
@@ -302,9 +304,7 @@ def _show_dry_run(session: Session, runbook: Runbook, planned: Planned, cluster_
 
     The plan is the result of a dry run, so it is printed even for a caller who lacks the role.
     """
-    plan = planned.plan
-    if not _failed_rules(plan):
-        plan = _with_broken_tools(_run_without_journal(session, runbook, planned), plan)
+    plan = _with_broken_tools(_run_without_journal(session, runbook, planned), planned.plan)
     error = refusal(plan.findings, plan.what)
     if error is None:
         _warn_of_stopped_run(session, planned, cluster_run)
@@ -316,16 +316,24 @@ def _show_dry_run(session: Session, runbook: Runbook, planned: Planned, cluster_
 
 def _confirm(session: Session, runbook: Runbook, planned: Planned, cluster_run: RunSummary | None) -> None:
     """Check the caller's role, announce the plan, and get it confirmed. Raise the refusal if a rule fails."""
-    plan = planned.plan
+    _check_role(session, runbook, planned.observed, planned.plan.what)
+    run = _run_without_journal(session, runbook, planned)
+    plan = _with_broken_tools(run, planned.plan)
     error = refusal(plan.findings, plan.what)
     if error is None:
         _warn_of_stopped_run(session, planned, cluster_run)
-    _check_role(session, runbook, planned.observed, plan.what)
     announce_plan(session, plan)
     if error is not None:
         raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, cluster_run)
     warn_of(session, plan.findings)
-    session.confirm(plan.tier, plan.what, plan.cluster)
+    _get_confirmation(run, plan)
+
+
+def _get_confirmation(run: Run, plan: Plan) -> None:
+    """Get a plan confirmed. If a person was asked, any time may have passed, so the tools are tried again."""
+    run.session.confirm(plan.tier, plan.what, plan.cluster)
+    if missing_options(run.session.settings, plan.tier, plan.cluster):
+        enforce(_broken_tools(run), plan.what)
 
 
 def _warn_of_stopped_run(session: Session, planned: Planned, cluster_run: RunSummary | None) -> None:
@@ -359,10 +367,13 @@ def _run_to_name_in_refusal(cluster_run: RunSummary | None, planned: Planned) ->
 
 
 def _run_without_journal(session: Session, runbook: Runbook, planned: Planned) -> Run:
-    """Return the run that a plan would begin, without a journal and a lock."""
+    """Return the run that a plan would begin, without a journal and a lock.
+
+    It gets a copy of the runbook, because a runbook may keep a driver, which is bound to its run.
+    """
     inherited = planned.earlier.progress if planned.earlier else RunProgress()
     progress = msgspec.structs.replace(inherited, facts=_initial_facts(planned))
-    return Run(session, runbook, progress, session.flags.override)
+    return Run(session, copy.copy(runbook), progress, session.flags.override)
 
 
 def _initial_facts(planned: Planned) -> Facts:
@@ -396,7 +407,7 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
         run.write("run_begun", **msgspec.structs.asdict(_first_record(run, planned)))
         if earlier is not None:
             _inherit(run, earlier)
-        _try_tools_and_take_lock(run, lock, observed, resuming=earlier is not None)
+        _take_lock_or_end(run, lock, observed, resuming=earlier is not None)
 
         _record_takeover(run)
         if run.progress.undoing:
@@ -405,10 +416,9 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
             _execute(run, journal, lock)
 
 
-def _try_tools_and_take_lock(run: Run, lock: ClusterLock, observed: Observation, *, resuming: bool) -> None:
-    """Get a new run ready for its first step. A failure or Ctrl-C ends the run."""
+def _take_lock_or_end(run: Run, lock: ClusterLock, observed: Observation, *, resuming: bool) -> None:
+    """Take the lock for a new run. A failure or Ctrl-C ends the run."""
     try:
-        _try_tools(run)
         _take_lock(run.session, lock, observed, resuming=resuming)
     except (CtlError, KeyboardInterrupt) as trouble:
         # The lock may have been written without a reply. This call releases it by the run's id.
@@ -645,16 +655,10 @@ def _first_record(run: Run, planned: Planned) -> RunBegun:
     )
 
 
-def _try_tools(run: Run) -> None:
-    """Try the tools of all remaining steps before the first change.
-
-    Raises:
-        CtlError: `refused` if a tool does not work.
-    """
-    enforce(_broken_tools(run), f"run {run.runbook.title}")
-
-
 def _with_broken_tools(run: Run, plan: Plan) -> Plan:
+    """Return the plan with the rule `tools-work` if that fails. The tools of a plan that is refused anyway are not tried."""
+    if _failed_rules(plan):
+        return plan
     return msgspec.structs.replace(plan, findings=[*plan.findings, *_broken_tools(run)])
 
 
@@ -674,7 +678,8 @@ def _broken_tools(run: Run) -> list[Finding]:
     if not errors:
         return []
     measured = "; ".join(dict.fromkeys(error.message for error in errors))
-    hint = Advice(*(error.hint for error in errors))
+    replace = for_lost_machine(run.session.seen or _NOT_POLLED, run.runbook.node)
+    hint = Advice(*(error.hint for error in errors), replace)
     return [finding("tools-work", False, measured, "every driver can do its work", hint=hint)]
 
 
@@ -898,14 +903,14 @@ def _approve_rest(run: Run, file: RunFile, observed: Observation, *, goes_back: 
     tier = _tier(file) if needs_confirmation else Tier.MILD
     plan = rest_of(run, _what(run.runbook, file, undo=goes_back), tier, undo=goes_back)
     _check_role(session, run.runbook, observed, plan.what)
+    if not goes_back:
+        plan = _with_broken_tools(run, plan)
     announce_plan(session, plan)
     _check_rest(run, plan)
     if needs_confirmation:
         if is_interactive(session.settings):
             warn_of(session, plan.findings)
-        session.confirm(plan.tier, plan.what, plan.cluster)
-    if not goes_back:
-        _try_tools(run)
+        _get_confirmation(run, plan)
 
 
 def _overrides(session: Session, file: RunFile) -> list[str]:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import datetime as dt
 import json
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any, ClassVar
+from unittest import mock
 
 import msgspec
 import pytest
@@ -156,13 +158,14 @@ def ended(act: Callable[..., object], *arguments: Any, **flags: Any) -> CtlError
 
 
 def dead_run(toy: type[Toy], at: str = "do b", *, number: int = 5, elsewhere: bool = False, **flags: Any) -> str:
-    """Start a run that is killed in a part of a step, and return its id. `elsewhere` deletes the run's journal."""
+    """Start a run that is killed in a part of a step or at `lock`, and return its id. `elsewhere` deletes its journal."""
 
-    def die(_run: Run) -> None:
+    def die(*_arguments: object, **_options: object) -> None:
         raise Killed
 
     toy.acts |= {at: die} | ({"do c": fails()} if at.startswith("undo") else {})
-    with pytest.raises(Killed):
+    killing_at_lock = mock.patch.object(runner, "_take_lock", die) if at == "lock" else nullcontext()
+    with killing_at_lock, pytest.raises(Killed):
         runner.start(its := session(quiet=True, **flags), runbook(number=number))
     toy.acts.clear()
     toy.calls.clear()

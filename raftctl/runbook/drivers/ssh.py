@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from raft_engine.common.settings.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_ENGINE, SERVICE_UNIT
-from raftctl.advice import Advice, Command, OtherCommand
+from raftctl.advice import DIR, Advice, Command, OtherCommand
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.command import CommandDriver, last_lines
@@ -108,7 +108,7 @@ class SshDriver(CommandDriver):
         if status == 0:
             return stdout
         if status == _NOT_INSTALLED:
-            hint = Advice("to install the service", Command("cluster apply"))
+            hint = Advice("to install the service", Command("cluster apply", package=DIR))
         elif status == _OTHER_NODE:
             hint = Advice(f"check where ~/.ssh/config and DNS send {self.host}")
         else:

@@ -10,6 +10,9 @@ from raftctl.checks.findings import TRANSIENT_RULES, finding
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.observation import ALL_NODES
 from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.runbook import runner
+from raftctl.session import Session
 from tests.raftctl.fake_cluster import REFUSED, problem, url
 from tests.raftctl.killing import expire, the_run
 from tests.raftctl.toy_runbook import JSON, Toy, dead_run, ended, fails, printed, registered_toy, start
@@ -222,6 +225,12 @@ def test_a_tool_that_fails_refuses_the_run_before_its_first_step(toy):
     assert (error.rule_ids, error.unchanged, toy.calls) == (("tools-work",), True, [])
 
 
+def test_a_tool_that_breaks_while_a_person_is_asked_refuses_the_run(toy, monkeypatch):
+    toy.tier = Tier.MODERATE
+    monkeypatch.setattr(Session, "confirm", lambda *_question: toy.acts.update({"try c": fails("needs_attention")}))
+    assert (verdict(), toy.calls) == ("tools-work", [])
+
+
 @pytest.mark.parametrize(("step", "expected"), [("a", "done"), ("c", "tools-work")])
 def test_a_dry_run_tries_the_tools_of_the_steps_that_an_earlier_run_has_left(toy, step, expected):
     dead_run(toy, "do b", elsewhere=True)
@@ -242,11 +251,11 @@ def test_a_tool_that_is_set_up_wrongly_keeps_its_own_error(toy):
     assert verdict() == "config"
 
 
-def test_ctrl_c_before_the_first_step_changes_nothing(toy):
-    def interrupt(_run):
+def test_ctrl_c_before_the_first_step_changes_nothing(toy, monkeypatch):
+    def interrupt(*_arguments, **_options):
         raise KeyboardInterrupt
 
-    toy.acts["try a"] = interrupt
+    monkeypatch.setattr(runner, "_take_lock", interrupt)
     error = ended(start)
     assert (error.code, error.unchanged, the_run().outcome) == ("interrupted", True, "interrupted")
 
@@ -257,12 +266,12 @@ def test_ctrl_c_before_the_first_step_changes_nothing(toy):
 @pytest.mark.parametrize(("node", "words"), [(None, ["toy"]), (3, ["toy", "3"])])
 def test_the_id_of_a_run_names_its_runbook_and_its_node(toy, node, words):
     toy.node = node
-    assert dead_run(toy, "try a").split("-")[1:-1] == words
+    assert dead_run(toy, "lock").split("-")[1:-1] == words
 
 
 def test_the_journal_has_the_endpoints_that_answered_and_the_addresses_of_all_members(toy, cluster):
     cluster.down[3] = REFUSED
-    dead_run(toy, "try a")
+    dead_run(toy, "lock")
     began = the_run().began
     assert " ".join(the_run().records[0]) == (
         "seq at event prev journal command params cluster context endpoints members addresses node tier reason "

@@ -133,7 +133,7 @@ def test_a_finished_rollback_reports_the_failure_that_began_it(toy):
     ("other", "named"), [({"cluster": "production"}, "'production'"), ({"cluster_id": "d" * 32}, "another cluster")]
 )
 def test_the_refusal_in_another_cluster_says_which_cluster_answers(toy, cluster, other, named):
-    dead_run(toy, "try a")
+    dead_run(toy, "lock")
     for status in cluster.nodes.values():
         status.update(other)
     error = ended(resume)
@@ -141,7 +141,7 @@ def test_the_refusal_in_another_cluster_says_which_cluster_answers(toy, cluster,
 
 
 def test_the_refusal_of_other_steps_says_that_nothing_was_changed(toy):
-    dead_run(toy, "try a")
+    dead_run(toy, "lock")
     toy.steps = lambda _self: []
     assert ended(resume).unchanged
 
@@ -198,7 +198,7 @@ def test_the_refusal_of_a_closed_run_says_what_became_of_it(toy, outcome, go_on)
 
 
 def test_a_run_that_was_rolled_back_can_be_aborted_again_but_not_resumed(toy, capsys):
-    end_as(dead_run(toy, "try a"), "undone")
+    end_as(dead_run(toy, "lock"), "undone")
     abort(output=JSON)
     result = printed(capsys)
     assert (result["outcome"], result["changed"], ended(resume).code) == ("undone", False, "refused")
@@ -242,13 +242,13 @@ def test_a_rehearsal_has_the_progress_and_the_tier_of_the_journal(toy, rehearsed
 
 
 def test_a_rehearsal_of_an_ended_run_has_no_steps(toy, rehearsed):
-    end_as(dead_run(toy, "try a"), "undone")
+    end_as(dead_run(toy, "lock"), "undone")
     assert "step a" not in rehearsed(undo=True)["steps"]
     assert ended(rehearsed).rule_ids == ("run-open",)
 
 
 def test_a_rehearsal_names_the_run_that_has_done_the_work(toy, cluster, rehearsed):
-    record_past_run(cluster, "successor", "done", dead_run(toy, "try a"))
+    record_past_run(cluster, "successor", "done", dead_run(toy, "lock"))
     assert "successor" in rehearsed()["steps"][0]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from raftctl.runbook.drivers.remote import run_on
 from raftctl.runbook.framework import Run
 from raftctl.runbook.journal import read_runs
 from tests.raftctl import fake_ssh
+from tests.raftctl.fake_cluster import REFUSED
 from tests.raftctl.killing import the_run
 from tests.raftctl.maintenance_cluster import OperationsCluster
 
@@ -128,8 +130,22 @@ def test_every_machine_that_cannot_be_used_is_named_before_any_change(raftctl, m
     (machines.root / "n1.sh").write_text("echo Host key verification failed. >&2; exit 255")
     (machines.root / "n3/node.toml").unlink()
     error = raftctl(f"rolling-restart --driver ssh {mode} -o json", code=5).error
-    assert error["hint_commands"] == [["raftctl", "cluster", "apply"], ["ssh", "n1", "true"]]
+    assert error["hint_commands"] == [["raftctl", "cluster", "apply", "--package", "DIR"], ["ssh", "n1", "true"]]
     assert (error["rule_ids"], machines.events, cluster.mutations) == (["tools-work"], [], [])
+
+
+@pytest.mark.parametrize("mode", ["--dry-run", "--yes --confirm demo", "--blank --yes --confirm demo"])
+def test_the_rejoin_of_an_unreachable_host_fails_in_its_plan_and_leads_to_a_replacement(raftctl, machines, cluster, mode):
+    cluster._stop_raft(3, {})
+    cluster.down[3] = REFUSED
+    cluster.target(3).update(state="unreachable", last_ack_ms_ago=60_000)
+    (machines.root / "n3.sh").write_text("echo No route to host >&2; exit 255")
+    ended = raftctl(f"rejoin-node 3 --driver ssh {mode}", code=5)
+    assert re.search(r"fail +tools-work|tools-work +fail", ended.out + ended.err)
+    assert re.findall(r"(?m): ((?:ssh n3|raftctl|raft-engine) .*)", ended.err.partition("hint")[2]) == [
+        "ssh n3 true",
+        "raftctl replace-node 3 --with URL",
+    ]
 
 
 def test_a_command_gets_the_host_from_the_membership(raftctl, cluster):
