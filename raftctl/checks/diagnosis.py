@@ -69,7 +69,7 @@ class Clock(msgspec.Struct, frozen=True):
 
 
 class LostTimer(msgspec.Struct, frozen=True):
-    """A timer on a removed node. `node` is None if the directory does not record where the timer runs."""
+    """A timer that no member runs any more. `node` is None if the directory does not record where the timer runs."""
 
     name: str
     node: int | None
@@ -81,7 +81,7 @@ class Leftovers(msgspec.Struct, frozen=True):
 
     Attributes:
         nodes: The URLs of the removed nodes that still answer.
-        timers: The timers that ran on removed nodes.
+        timers: The timers that ran on removed nodes, or that the machines of members have lost.
         folder: The certificate directory whose records have shown these leftovers.
     """
 

@@ -1,11 +1,11 @@
-"""Rules of `raftctl doctor` about what the removal of a member leaves behind on its machine."""
+"""Rules of `raftctl doctor` about what the removal of a member, or the reinstallation of its machine, leaves behind."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from raftctl.advice import Advice, Command
+from raftctl.advice import NODE, Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.credentials.renewal import in_folder
 
@@ -18,15 +18,19 @@ def still_serving(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report the timers that ran on removed nodes. The fix moves all of them to the first member that is up."""
+    """Report the timers that no member runs. The fix installs each on its earlier node, or on another member that is up."""
     lost = facts.leftovers.timers
-    member = next(filter(facts.now.is_up, facts.now.membership.members), "NODE")
-    fix = _apply(facts).with_options(**{f"{timer.name}_on": member for timer in lost})
+    members = facts.now.membership.members
+    up = [node for node in members if facts.now.is_up(node)]
+    first_up = next(iter(up), NODE)
+    fix = _apply(facts).with_options(**{f"{one.name}_on": one.node if one.node in up else first_up for one in lost})
     for timer in lost:
         if timer.node is None:
             yield Diagnosis(Severity.INFO, f"the timer for {timer.name} may have been on a removed node", _apply(facts))
             continue
         evidence = f"the cluster lost its timer for {timer.name} with node {timer.node}"
+        if timer.node in members:
+            evidence = f"scheduled {timer.name} have ended, because the machine of node {timer.node} has lost their timer"
         if _directory_may_be_old(facts):
             doubt = "unless a colleague has moved it"
             yield Diagnosis(Severity.WARN, f"{evidence}, {doubt}", Advice("with the latest copy of the directory", fix))

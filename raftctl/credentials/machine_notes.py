@@ -4,6 +4,8 @@
     # decommissioned: node 3
     # timer: backups on node 1 with token 5f3a9c1e
 
+A second note of a timer, with the node `NOWHERE`, says that the machine of the first note no longer has that timer.
+
 The notes are comments in the tokens file, so that they are shared together with its revocations, and so that earlier
 releases keep them. Their order means nothing, so two copies can be merged by keeping the lines of both. The machines get
 the file without the notes.
@@ -24,6 +26,9 @@ from raftctl.config.warning import warn
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.secret_files import NewFile
 from raftctl.errors import CtlError
+
+NOWHERE: Final = 0
+"""The node of a timer that runs on no machine."""
 
 
 def _comment(pattern: str) -> re.Pattern[str]:

@@ -1,4 +1,4 @@
-"""Finds, for `doctor`, the removed nodes that still run and the systemd timers that were on their machines.
+"""Finds, for `doctor`, the removed nodes that still run, and the systemd timers that no member runs any more.
 
 An example is the timer that saves backups. The search needs no ssh.
 """
@@ -14,7 +14,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.config.known_clusters import last_reached
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.folder_context import folders_of
-from raftctl.credentials.machine_notes import notes_of
+from raftctl.credentials.machine_notes import NOWHERE, notes_of
 from raftctl.session import Session
 
 
@@ -40,7 +40,7 @@ def _remembered_nodes_that_still_run(session: Session, observed: Observation) ->
 
 
 def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterator[LostTimer]:
-    """Yield the timers that were installed only on removed machines.
+    """Yield the timers that were installed only on removed machines, or that their machines no longer have.
 
     The notes in the tokens file say on which machines a timer was installed.
     """
@@ -52,9 +52,11 @@ def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterato
         installations = sorted(note for note in notes.timers if note.name == name)
         if has_token:  # an installation whose token was revoked no longer counts
             installations = [note for note in installations if note.token_id in token_ids]
+        missing_token_ids = {note.token_id for note in installations if note.node == NOWHERE}
+        installations = [note for note in installations if note.node != NOWHERE]
 
         if installations:
-            if all(note.node in removed for note in installations):
+            if all(note.node in removed or note.token_id in missing_token_ids for note in installations):
                 yield LostTimer(name, installations[0].node, has_token=has_token)
         elif has_token and removed_machine_may_run:
             # The token shows that the timer was installed, but no note says where. It may be on a removed machine.

@@ -14,10 +14,11 @@ from raftctl.commands.options import CertDirOption, option
 from raftctl.commands.setup.cluster_context import use_context_of
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine
+from raftctl.credentials.machine_notes import NOWHERE
 from raftctl.credentials.machines import machines_in_use
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
-from raftctl.runbook.apply.planning import NOWHERE, ApplyParams
+from raftctl.runbook.apply.planning import ApplyParams
 from raftctl.runbook.apply.runbook import Apply
 from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start

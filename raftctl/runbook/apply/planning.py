@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, reduce
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -33,6 +33,7 @@ from raftctl.checks.member_rules import config_settled, no_lock, no_other_recove
 from raftctl.checks.trigger_rules import ended_drains
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.machine_notes import NOWHERE
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.apply.backup_copies import backups_copied
@@ -44,9 +45,6 @@ from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, Rest
 from raftctl.runbook.framework import Plan
 from raftctl.session import Session
 from raftctl.text import listed, node_list, printable
-
-NOWHERE: Final = 0
-"""The node of a timer that is removed."""
 
 
 class ApplyParams(msgspec.Struct, frozen=True, kw_only=True):

@@ -28,7 +28,7 @@ from raftctl.advice import Advice, Hint
 from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
-from raftctl.credentials.machine_notes import TimerNote, changing_notes, notes_of
+from raftctl.credentials.machine_notes import NOWHERE, TimerNote, changing_notes, notes_of
 from raftctl.errors import CtlError
 from raftctl.runbook.apply.delivery import deliver, host_in
 from raftctl.runbook.framework import Run, Step
@@ -184,7 +184,8 @@ def record(
 ) -> None:
     """Write into the directory's notes where the timers run, and which nodes are removed or decommissioned.
 
-    The earlier notes of a timer are kept only if it was neither found on a machine nor moved.
+    The earlier notes of a timer are kept only if it was neither found on a machine nor moved. If its machine has
+    answered without it, for example after a reinstallation, a further note says so for `doctor`.
 
     Args:
         moved: The names of the timers that the command line has placed.
@@ -193,7 +194,8 @@ def record(
     superseded_names = {*moved, *(timer.name for timer in working)}
     with changing_notes(folder) as notes:
         kept_timers = {timer for timer in notes.timers if timer.name not in superseded_names}
-        notes.timers = working | kept_timers
+        missing = {timer._replace(node=NOWHERE) for timer in kept_timers if timer.node in reports}
+        notes.timers = working | kept_timers | missing
         notes.removed |= removals.urls
         notes.decommissioned |= removals.decommissioned
         are_members_certain = not _why_unsure(observed)

@@ -36,7 +36,7 @@ from raftctl.cluster.models import Address
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import change_context
 from raftctl.credentials.certificate_folder import CertificateFolder
-from raftctl.credentials.machine_notes import how_to_give_up, how_to_record
+from raftctl.credentials.machine_notes import NOWHERE, how_to_give_up, how_to_record
 from raftctl.credentials.tokens import TOKENS_FILE, Token, new_token
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
@@ -45,7 +45,7 @@ from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of,
 from raftctl.runbook.apply.evidence import why_inactive, why_not_applied, why_not_following
 from raftctl.runbook.apply.gaps import explain_errors, warn_of_gaps
 from raftctl.runbook.apply.idle import IdleRestart, how_to_force
-from raftctl.runbook.apply.planning import NOWHERE, ApplyParams, ApplyState, Survey, troubles
+from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey, troubles
 from raftctl.runbook.apply.replaced import add_unused, copy_id, sender_of
 from raftctl.runbook.apply.restart import Restart, takes_part
 from raftctl.runbook.apply.strays import how_to_decide, strays_in
@@ -490,7 +490,8 @@ class Apply(Runbook):
         # A recovery begins with a single member, whose cluster continues an earlier one.
         is_recovering = len(members) == 1 and len(urls) > 1 and any(one.continues for one in observed.statuses)
         if is_recovering:
-            return Advice("To finish the recovery", Command("recover finish", FILE))
+            others = [url for node, url in urls.items() if node not in members]
+            return Advice("To finish the recovery", Command("recover finish", FILE, add=others))
         return Advice(self._about_outsiders(observed, reports), self._about_members(observed, reports))
 
     def _how_to_begin(self, reports: Mapping[int, Report]) -> Advice:
@@ -498,7 +499,7 @@ class Apply(Runbook):
             return NO_ADVICE
         return Advice(
             "The nodes are empty, and no cluster was formed.",
-            Advice("to restore a backup", Command("backup restore", FILE)),
+            Advice("to restore a backup", Command("backup restore", FILE, member=[*self.state.urls.values()])),
             Advice("to begin without data", Command("init")),
         )
 
@@ -569,6 +570,8 @@ class Apply(Runbook):
         if data["left"]:
             lines.append(self._how_to_complete())
         lines += self._removal_lines(data)
+        if self._survey:  # a timer may have run on a machine that was removed or reinstalled
+            lines += self._survey.missing_timers()
         if undecided := data.get("undecided"):
             lines.append(f"Still valid, but not in {self._folder.tokens_file}: {listed(undecided.values())}.")
             lines.append(how_to_decide(self._folder, [*undecided]))
@@ -592,9 +595,6 @@ class Apply(Runbook):
             lines.append(f"Removed node {node} was not disabled: {why}. While it runs, revoked tokens work there.")
             if int(node) not in self.state.removals.serving:
                 lines.append(how_to_give_up(self._folder, node))
-        has_removed_nodes = bool(lines)
-        if has_removed_nodes and self._survey:  # a timer may have run on one of their machines
-            lines += self._survey.missing_timers()
         return lines
 
 

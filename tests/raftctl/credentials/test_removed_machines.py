@@ -160,6 +160,23 @@ def test_doctor_names_the_node_and_its_timer(world, monkeypatch):
     assert findings() == {}
 
 
+def test_doctor_reports_a_timer_that_the_machine_of_a_member_has_lost(world, monkeypatch):
+    def fixes_after(reports):
+        removals.record(world.folder, removals.Removals(), world.observed, reports, ())
+        left = leftovers.find_leftovers(world.session, world.observed)
+        found = examine(DoctorInput(before=world.observed, now=world.observed, leftovers=left)).found
+        return [(one.severity, one.advice.commands[0].options["backups_on"]) for one in found if one.rule == "lost-timers"]
+
+    monkeypatch.setattr(leftovers, "folders_of", lambda _settings: [world.folder])
+    world.note(f"{TOKEN}")
+    with_timer = {1: Report(), 2: Report(timers={"backups": TOKEN.digest.hex()})}
+    assert fixes_after(with_timer) == []
+    assert fixes_after({1: Report()}) == []  # the machine of node 2 gave no answer
+    assert fixes_after({1: Report(), 2: Report()}) == [("warn", 2)]
+    assert fixes_after({1: Report()}) == [("warn", 2)]
+    assert fixes_after(with_timer) == []
+
+
 @cases("own, reported", {"removed": ({}, {4: URL}), "waiting": (PREPARED, {})})
 def test_doctor_without_the_directory_needs_the_same_evidence(world, monkeypatch, own, reported):
     monkeypatch.setattr(leftovers, "folders_of", lambda _settings: [])
