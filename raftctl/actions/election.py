@@ -73,10 +73,20 @@ def elect_preferred(session: Session, observed: Observation, preferred: Preferen
 
 
 def keep_leader(session: Session, observed: Observation) -> Action:
-    """Return the election of the present leader. It sends no request, so it cannot meet a run that stops the leader."""
+    """Return the election of the present leader. It sends no request, so it cannot meet a run that stops the leader,
+    and adds nothing to the history. It fails if the leader has no quorum.
+    """
     leader = observed.leader
     assert leader is not None
-    return already_leads(_campaign(session, observed, leader.node_id, pre_vote=True), leader)
+    action = already_leads(_campaign(session, observed, leader.node_id, pre_vote=True), leader)
+
+    def send() -> ActionReply:
+        if observed.quorum.is_lost:
+            message = f"node {leader.node_id} leads, but has no quorum: {voters_up(observed)}"
+            raise CtlError("no_quorum", message, hint=see("doctor"), unchanged=True)
+        return replace(action.send(), effective={"leader": leader.node_id, "term": leader.term})
+
+    return replace(action, send=send)
 
 
 def _comes_to_lead(session: Session, node: int) -> bool:

@@ -82,6 +82,8 @@ def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote:
             return election.elect(session, latest, node=chosen, pre_vote=False, hands_over=False)
         if replaces:  # try a handover, and campaign if that fails
             return election.elect(session, latest, node=chosen, pre_vote=False, hands_over=True)
+        if session.flags.yes and node is None and pre_vote is None and latest.leads(chosen):  # as from cron
+            return election.keep_leader(session, latest)
         return election.elect(session, latest, node=chosen, pre_vote=True)
 
     observe_again = partial(session.observe, full_timeout_for=[chosen])

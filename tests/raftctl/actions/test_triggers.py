@@ -428,6 +428,15 @@ def test_a_purge_without_a_snapshot_sends_to_one_only_where_it_can_be_made(clust
     assert ("raftctl doctor" in hint) is stopped
 
 
+@pytest.mark.parametrize(("down", "code"), [((3,), 0), ((2, 3), 11)])
+def test_a_repeated_election_sends_no_request_and_needs_a_quorum(cluster, raftctl, down, code):
+    for node in down:
+        cluster.down[node] = httpx.ConnectError("[Errno 111] Connection refused")
+        cluster.target(node)["state"] = "unreachable"
+    raftctl("elect --yes", code=code)
+    assert [] == cluster.mutations
+
+
 @pytest.mark.parametrize("line", ["elect", "elect --node 1 --no-pre-vote"])
 def test_an_election_by_the_leader_changes_nothing_and_needs_no_yes(cluster, raftctl, line):
     assert raftctl(f"{line} -o json").data["changed"] is False
@@ -703,7 +712,7 @@ def test_a_lost_campaign_advises_a_handover(cluster, raftctl):
         ("--node 3", "demo", 0, [HANDOVER], 3),
         ("--no-pre-vote", "demo", 0, [CAMPAIGN], 2),
         ("", "no", 20, [], 1),
-        ("--yes", "", 0, [CAMPAIGN], 1),
+        ("--yes", "", 0, [], 1),
         ("--no-input", "", 0, [CAMPAIGN], 1),
         ("--node 3 --pre-vote", "demo", 5, [], 1),
     ],
