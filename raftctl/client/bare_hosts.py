@@ -11,11 +11,12 @@ import ssl
 from collections.abc import Collection
 from http import HTTPStatus
 
+from raftctl.client.connections import Transport
 from raftctl.client.http import is_plain
 from raftctl.client.http_types import Reply, Tls
 from raftctl.client.parallel import call_all
 from raftctl.client.tls import context_of
-from raftctl.client.transport import NoReplyError, NotSentError, Transport, load_httpx
+from raftctl.client.transport import Attempt, NoReplyError, NotSentError, load_httpx
 
 
 class _Port(enum.Enum):
@@ -60,7 +61,7 @@ def _probe_ports(urls: Collection[str], tls: Tls, timeout_s: float) -> list[_Por
     def ask(url: str) -> Reply | None:
         secure = None if is_plain(url) else context
         try:
-            reply = transport.send("GET", url, {}, b"", connect_timeout_s=timeout_s, timeout_s=timeout_s, tls=secure)
+            reply = transport.send(Attempt("GET", url, tls=secure, timeout_s=timeout_s))
         except (NotSentError, NoReplyError):
             return None
         return reply if reply.status < HTTPStatus.BAD_GATEWAY else None  # 502 and above come from a proxy whose node is down

@@ -415,11 +415,12 @@ class HttpClusterClient:
     ) -> T:
         """Return the decoded reply of the leader. One redirect is followed."""
         nodes = self._nodes
-        # Both `url_of` and `leader_of` may learn of another leader, so each request looks the leader up again.
+        # `url_of` may learn of another leader, so each request looks the leader up again.
         url = nodes.url_of(nodes.leader())
         reply = self._send(nodes.leader(), url, method, path, body, wait_s)
         if reply.status == 421:
-            url = nodes.leader_of(reply, url)
+            nodes.follow_redirect(reply)
+            url = nodes.url_of(nodes.leader())
             reply = self._send(nodes.leader(), url, method, path, body, wait_s)
         return decoded(reply, kind, url)
 

@@ -24,7 +24,7 @@ which has a status, or an error. A URL is *silent* if that error is `unreachable
    reply lead to a wrong decision.
 
 The result has one row for each member, whether it answered or not. Later requests use the URLs of the
-last poll, and follow a redirect only to an address that an endpoint or a membership has named.
+last poll, also after a redirect.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Reply
 from raftctl.client.parallel import ALONE_S, ParallelCalls, call_all
-from raftctl.client.replies import converted, decoded, failure, problem_of
+from raftctl.client.replies import converted, decoded, failure
 from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
@@ -87,10 +87,6 @@ class Discovery:
         self._strangers: dict[str, CtlError] = {}
         """The URLs whose nodes belong to another cluster according to the last polls, each with the error that says so."""
         self.endpoints = [http.with_scheme_in_use(endpoint.rstrip("/")) for endpoint in endpoints]
-        self._trusted_addresses = {
-            host_port for endpoint in self.endpoints if (host_port := host_and_port(endpoint)) is not None
-        }
-        """The hosts and ports of the endpoints and the members. A redirect is followed only to these."""
         self.urls: dict[int, str] = {}
         """The URL that leads to each node, by node id."""
         self._home_by_id: dict[int, str] = {}
@@ -128,7 +124,6 @@ class Discovery:
 
         # Round 3: look for members behind balancers.
         outcomes, whereabouts = self._locate_members(outcomes)
-        self._trust_addresses_of(whereabouts.members)
 
         # Round 4: the other nodes may have replaced a silent leader meanwhile.
         if self._http.has_time and _silent_leader(outcomes, whereabouts.members) is not None:
@@ -491,40 +486,21 @@ class Discovery:
             raise CtlError("no_leader", "no node leads", hint=see("status"))
         return self._leader
 
-    def leader_of(self, reply: Reply, replying_url: str) -> str:
-        """Record the leader that a 421 names, and return its URL, if that leader belongs to the cluster.
-
-        If the URL is not known yet, the node that sent the reply is asked for its membership, and only then
-        are all nodes polled.
-        """
-        problem = problem_of(reply)
-        leader = problem.leader if problem is not None else None
-        if leader is None:
-            raise failure(reply, "the node")
-        if not self._is_trusted(leader.management):
-            outcomes = self._ask_all([replying_url], self._http.poll_timeout_s)
-            self._trust_addresses_of(_members(outcomes.values()))
-        if not self._is_trusted(leader.management):
+    def follow_redirect(self, reply: Reply) -> None:
+        """Record the leader that a 421 names, if a poll knows that node. The URL in the reply is never used."""
+        error = failure(reply, "the node")
+        if error.leader is None:
+            raise error
+        leader, url = error.leader
+        if leader not in self.urls:
             self.observe()
-        url = self.urls.get(leader.id, self._http.with_scheme_in_use(leader.management or ""))
-        if not self._is_trusted(url):
+        if leader not in self.urls:
             raise CtlError(
                 "not_leader",
-                f"node {leader.id} is reported as the leader at {printable(url) or '?'}, but no endpoint lists a member at that address",
+                f"node {leader} is reported as the leader at {printable(url or '?')}, but no endpoint lists a member at that address",
                 hint="if the address is right, add it to the endpoints of the context",
             )
-        self._leader = leader.id
-        self.urls[leader.id] = url.rstrip("/")
-        return self._prefer_home(leader.id, self.urls[leader.id])
-
-    def _trust_addresses_of(self, members: Mapping[int, Address]) -> None:
-        """Allow redirects to these members."""
-        self._trusted_addresses |= {
-            host_port for address in members.values() if (host_port := host_and_port(address.management)) is not None
-        }
-
-    def _is_trusted(self, url: str | None) -> bool:
-        return url is not None and host_and_port(url) in self._trusted_addresses
+        self._leader = leader
 
     def url_of(self, node: int) -> str:
         if not self._has_polled or node not in self.urls:

@@ -20,23 +20,25 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import quote
 
 from raftctl.advice import NO_ADVICE, Advice, Command, Hint
 from raftctl.client.access import Access
 from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.client.connections import Transport
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
 from raftctl.client.tls import explained
 from raftctl.client.transport import (
+    Attempt,
     ConnectTimeoutError,
     NoReplyError,
     NotSentError,
     ProxyRefusedError,
     SlowNameError,
     StatusError,
-    Transport,
     UnknownHostError,
+    load_httpx,
     transfer_s,
 )
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges, operator_and_host
@@ -64,24 +66,6 @@ class NoTimeLeftError(CtlError):
 
     def __init__(self, message: str, option: str) -> None:
         super().__init__("unreachable", message, hint=f"use a longer {option}")
-
-
-class _Limits(NamedTuple):
-    """The time limits of one request.
-
-    Attributes:
-        connect_s: The timeout for connecting.
-        reply_s: The timeout for the whole reply. Large bodies add to it.
-        hard_s: The limit that holds even with large bodies.
-        lookup_s: How long the first look-up of a name may take before the other limits begin.
-        is_cut_short: Whether the deadline leaves so little time that a missing reply proves nothing.
-    """
-
-    connect_s: float
-    reply_s: float
-    hard_s: float
-    lookup_s: float
-    is_cut_short: bool
 
 
 class _VerboseLine:
@@ -118,7 +102,8 @@ class Http:
     def __post_init__(self) -> None:
         self.has_longer_timeout = self.configured_poll_timeout_s < self.request_timeout_s
         self.access = Access.of(self.tls, self.token, self.token_file)
-        self._transport = Transport(direct=self.tls.direct)
+        load_httpx()
+        self.transport = Transport()
         self._answered_polls: set[str] = set()
         """The URLs of the polls that have been answered so far."""
         self.identity = ClusterIdentity()
@@ -175,27 +160,29 @@ class Http:
         if method != "GET":
             all_headers |= self.audit_headers(url)
 
-        limits = self._limits(url, left_s, wait_s=wait_s, within_s=within_s)
-        tls = None if is_plain(url) else self._context
+        wanted_s = self.request_timeout_s if within_s is None else within_s
+        timeout_s = min(wanted_s + wait_s, left_s)
+        attempt = Attempt(
+            method,
+            url,
+            headers=all_headers,
+            body=body or b"",
+            tls=None if is_plain(url) else self._context,
+            timeout_s=timeout_s,
+            connect_s=min(wanted_s, left_s),
+            most_s=math.inf if self.deadline.is_default else left_s,
+            lookup_s=left_s - timeout_s,
+            is_direct=self.tls.direct,
+        )
         begun = time.monotonic()
         # A transport error passes these from the last to the first: it is printed for --verbose, becomes a `CtlError`,
         # and then tells `changes` whether the outcome of the request is known.
         with (
             self.changes.track(method, url) as note_reply,
-            self._translated_errors(method, url, is_cut_short=limits.is_cut_short),
+            self._translated_errors(method, url, is_cut_short=self._is_cut_short(url, timeout_s, left_s)),
             traced(method, url, verbose=self.verbose) as line,
         ):
-            reply = self._transport.send(
-                method,
-                url,
-                all_headers,
-                body or b"",
-                connect_timeout_s=limits.connect_s,
-                timeout_s=limits.reply_s,
-                tls=tls,
-                most_s=limits.hard_s,
-                lookup_s=limits.lookup_s,
-            )
+            reply = self.transport.send(attempt)
             line.outcome = f"{reply.status} in"
             note_reply(reply.status)
         if reply.status in _DENIED and self.access.refresh() != access_version:
@@ -209,18 +196,6 @@ class Http:
         """Keep the time in which large bodies have travelled from counting against a deadline that the user did not set."""
         took_s = time.monotonic() - begun
         self.deadline.extend_if_default(min(took_s, transfer_s(size_bytes)))
-
-    def _limits(self, url: str, left_s: float, *, wait_s: float, within_s: float | None) -> _Limits:
-        """Return the limits of a request that starts `left_s` before the deadline. The options are those of `send`."""
-        wanted_s = self.request_timeout_s if within_s is None else within_s
-        reply_s = min(wanted_s + wait_s, left_s)
-        return _Limits(
-            connect_s=min(wanted_s, left_s),
-            reply_s=reply_s,
-            hard_s=math.inf if self.deadline.is_default else left_s,
-            lookup_s=left_s - reply_s,
-            is_cut_short=self._is_cut_short(url, reply_s, left_s),
-        )
 
     def _is_cut_short(self, url: str, timeout_s: float, left_s: float) -> bool:
         """Return whether a missing reply must be blamed on the deadline, and not on the node."""
@@ -278,15 +253,22 @@ class Http:
         url = self.with_scheme_in_use(url)
         self.access.refresh()  # a node ends a stream whose credential has expired, and a refusal would end the command
         tls = None if is_plain(url) else self._context
+        attempt = Attempt(
+            "GET",
+            url,
+            headers=self._headers(url, headers),
+            tls=tls,
+            timeout_s=silent_s,
+            connect_s=self.request_timeout_s,
+            is_direct=self.tls.direct,
+        )
         with self._translated_errors("GET", url), traced("GET", url, verbose=self.verbose) as line:
-            yield from self._transport.stream(
-                url, self._headers(url, headers), connect_timeout_s=self.request_timeout_s, silent_s=silent_s, tls=tls
-            )
+            yield from self.transport.stream(attempt)
             line.outcome = "the stream ended, after"
 
     def close(self) -> None:
         """Close the pooled connections."""
-        self._transport.close()
+        self.transport.close()
 
     def check_tls(self) -> None:
         """Load the certificates, before anything is sent.

@@ -20,9 +20,10 @@ from raft_engine.common.certificates import Certificate, read_certificate
 from raft_engine.common.net.hosts import is_ip_address, is_loopback
 from raft_engine.common.tls import Credentials, Explanation, TlsFileError, client_context, explain, read_credentials
 from raftctl.advice import NO_ADVICE, Advice, Command
+from raftctl.client.connections import Transport
 from raftctl.client.http_types import NO_TLS_FILES, Tls
 from raftctl.client.parallel import ParallelCalls
-from raftctl.client.transport import NoReplyError, NotSentError, Transport, cause_of
+from raftctl.client.transport import Attempt, NoReplyError, NotSentError, cause_of, load_httpx
 from raftctl.cluster.pods import CREDENTIALS, pod_at
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.reading import as_config_error
@@ -198,11 +199,16 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
 def _why_distrusted(url: str, files: Tls, context: ssl.SSLContext, within_s: float) -> str | None:
     """Return why a handshake that verifies the server fails, or None if it succeeds."""
     try:
-        Transport(direct=files.direct).certificate_of(url, context, within_s)
+        _handshake(url, files, context, within_s)
     except NotSentError as error:
         tls_error = explained(error, url, files)
         return tls_error.message if tls_error is not None else str(error)
     return None
+
+
+def _handshake(url: str, files: Tls, context: ssl.SSLContext, within_s: float) -> bytes:
+    load_httpx()
+    return Transport().certificate_of(Attempt("GET", url, tls=context, timeout_s=within_s, is_direct=files.direct))
 
 
 def servers_use_plaintext(urls: Sequence[str]) -> bool:
@@ -240,7 +246,7 @@ def presented(url: str, files: Tls, within_s: float) -> Certificate:
         # With TLS 1.2, a server may end the handshake with a client that has no certificate.
         with contextlib.suppress(OSError):
             context.load_cert_chain(files.cert, files.key, password="")
-    der = Transport(direct=files.direct).certificate_of(url, context, within_s)
+    der = _handshake(url, files, context, within_s)
     try:
         return read_certificate(der)
     except ValueError as error:

@@ -15,27 +15,25 @@ from raft_engine.common.net.lookups import awaited_addresses_of
 from raft_engine.common.system.tasks import wait_set
 from raftctl.client.connector import connect_errors, new_async_pool
 from raftctl.client.http_types import Reply
-from raftctl.client.transport import check_coding
-from raftctl.keys.connections import KEEP_S, Connection, Exchange, Route
+from raftctl.client.transport import Exchange, Route, check_coding
 
 _UNREAD_BYTES_MAX: Final = 1024 * 1024
 
 
-class AwaitedConnection(Connection):
+class AwaitedConnection:
     """A connection of one event loop. It is opened by the first request, and again if the server has closed it."""
 
     def __init__(self, route: Route) -> None:
         self._stream = _Stream()
-        self._pool = new_async_pool(route.tls, route.proxy, KEEP_S, self._stream)
+        self._pool = new_async_pool(route, self._stream)
 
     async def send(self, exchange: Exchange) -> Reply:
         async def trace(event: str, info: dict[str, Any]) -> None:
             exchange.trace(event, info)
 
-        attempt = exchange.attempt
         self._stream.exchange = exchange
         with exchange.translating():
-            request = exchange.prepared(attempt.method, attempt.headers, attempt.body, trace)
+            request = exchange.prepared(trace)
             async with contextlib.aclosing(await self._pool.handle_async_request(request)) as response:
                 check_coding(response)
                 async for piece in response.aiter_raw():

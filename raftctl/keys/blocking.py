@@ -23,7 +23,7 @@ class Keys(BaseKeys):
 
     It connects at its first call, so it may be made at import and before a fork. Threads may share it. Each call is
     retried at one endpoint after another, and a write takes effect at most once unless it raises `OutcomeUnknown`.
-    A call that no node has served in time raises `ForwardToLeader`. Keys and values that are text are stored as UTF-8.
+    A call that no node has served in time raises `Unavailable`. Keys and values that are text are stored as UTF-8.
 
     Args:
         endpoints: The URLs of nodes or balancers, as a list or separated by commas. One that is reachable is enough.
@@ -141,7 +141,7 @@ class Keys(BaseKeys):
             outage_s: How long to look for a working node after the first update. Before it, the client's timeout applies.
 
         Raises:
-            ForwardToLeader: A step has found no working node in that time.
+            Unavailable: A step has found no working node in that time.
             AccessDenied: The credential of a step was refused.
         """
         check_seconds("outage_s", outage_s)

@@ -30,10 +30,10 @@ from raftctl.client.http_types import NO_TLS_FILES, Reply
 from raftctl.client.key_protocol import duration, escaped
 from raftctl.client.replies import code_of, failure, require_endpoint, require_explanation, status_in
 from raftctl.client.tls import explained
-from raftctl.client.transport import NoReplyError, NotSentError, cause_of
+from raftctl.client.transport import Attempt, NoReplyError, NotSentError, cause_of
 from raftctl.cluster.models import NodeStatus
 from raftctl.errors import CtlError, ExitCode
-from raftctl.keys.driver import Attempt, Driver
+from raftctl.keys.driver import Driver
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.retries import Call as Call  # noqa: PLC0414 (callers find it here)
 from raftctl.keys.retries import DistrustError, Position, Retries, TooLateError, is_worth_repeating
@@ -221,6 +221,7 @@ class Caller:
             connect_s=retries.attempt_s,
             timeout_s=retries.attempt_s + retries.wait_s,
             most_s=max(retries.ends_at - self.driver.now(), 0.0),
+            lookup_s=0.0,  # the look-up goes on, and a later attempt gets its answer
         )
         try:
             with traced(method, url + path, verbose=self.verbose) as line:

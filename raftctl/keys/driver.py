@@ -7,35 +7,13 @@ of suspending, so its coroutines run to their end without an event loop.
 from __future__ import annotations
 
 import math
-import ssl
-from collections.abc import Coroutine, Mapping
-from dataclasses import dataclass
+from collections.abc import Coroutine
 from typing import Any, Protocol, TypeVar
 
 from raftctl.client.http_types import Reply
+from raftctl.client.transport import Attempt
 
 T = TypeVar("T")
-
-
-@dataclass(slots=True, repr=False)  # the headers hold the token
-class Attempt:
-    """One HTTP request to one endpoint.
-
-    Attributes:
-        connect_s: The time for opening a connection.
-        timeout_s: The time until the end of the reply. Large bodies add to it.
-        most_s: The limit that holds even with large bodies.
-    """
-
-    method: str
-    endpoint: str
-    path: str
-    headers: Mapping[str, str]
-    body: bytes
-    tls: ssl.SSLContext | None
-    connect_s: float
-    timeout_s: float
-    most_s: float
 
 
 class Event(Protocol):

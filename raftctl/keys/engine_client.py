@@ -63,11 +63,9 @@ class _CommandCaller(Caller):
         headers = dict(request.headers)
         if request.is_write:
             headers["idempotency-key"] = call.request_id
-        if url in call.errors:  # a balancer may have tied the connection to the node that has failed
-            headers["connection"] = "close"
         # At a balancer, the request names the leader, and is repeated until it reaches that node.
-        names_leader = url in self.balancers and self.members.leader
-        send = partial(send_to_node, self.http, self.members.leader) if names_leader else self.http.send
+        leader = self.members.leader
+        send = partial(send_to_node, self.http, leader) if leader and url in self.balancers else self.http.send
         path = timed_path(request, retries, self.driver.now())
         return send(request.method, url + path, body=request.body, headers=headers, within_s=retries.attempt_s)
 
@@ -80,7 +78,7 @@ class _CommandCaller(Caller):
         may_be_balancer = bool(refusing) and (call.needs_leader or bool(self.balancers))
         if may_be_balancer:
             self.poll()
-        may_be_slow = self.http.has_longer_timeout and not self.members.hurried.isdisjoint(errors)
+        may_be_slow = self.http.has_longer_timeout and any(map(self.members.silent.get, errors))
         if retries.has_looked_again or not (may_be_balancer or may_be_slow):
             return False
         retries.has_looked_again = True
@@ -95,7 +93,7 @@ class EngineClient(HttpClusterClient):
 
     def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
         super().__init__(http, endpoints, identity)
-        driver = ThreadDriver()
+        driver = ThreadDriver(http.transport)
         self._members = Members(self._nodes.endpoints, http, self._nodes.identity, driver.now)
         self.caller = _CommandCaller(
             driver,
@@ -110,7 +108,6 @@ class EngineClient(HttpClusterClient):
             poll=self.observe,
             balancers=self._nodes.balancers,
         )
-        self._asks_leader_for_ttls = True
         self._asks_for_packed = True
         """Whether to ask for lists in the packed format. It becomes False when a node (0.2.0) refuses that format."""
 
@@ -243,21 +240,13 @@ class EngineClient(HttpClusterClient):
             page = key_page(reply)
             is_from_follower = reply.headers.get("x-raft-leader") != reply.headers.get("x-raft-node")
             if timed and page.expiring and is_from_follower and consistency != "stale":
-                return self._page_of_leader(path) or page
+                with suppress(CtlError):  # the leader may be older, or out of reach
+                    if (
+                        of_leader := key_page(self._read(path, Call(0.0, once=True, needs_leader=True)))
+                    ).expiring is not None:
+                        return of_leader
             if page.expiring is not None:  # else a proxy has dropped the parameter
                 return page
-        return None
-
-    def _page_of_leader(self, path: str) -> KeyPage | None:
-        """Return the leader's page. Once the leader has proved too old or out of reach, return None without asking."""
-        if not self._asks_leader_for_ttls:
-            return None
-        with suppress(CtlError):
-            leader = self._nodes.leader()
-            page = key_page(self._send(leader, self._nodes.url_of(leader), "GET", path, None, 0.0))
-            if page.expiring is not None:
-                return page
-        self._asks_leader_for_ttls = False
         return None
 
 

@@ -33,8 +33,8 @@ class Members(Endpoints):
 
     Attributes:
         leader: The id of the leader, or 0.
-        silent: The URLs that did not answer their last probe, or led to another cluster.
-        hurried: Those of them that had only the short timeout.
+        silent: The URLs that did not answer their last probe, or led to another cluster. The value is whether that was
+            the first failure, after which a URL may only be slow.
         is_long_running: Whether to look for changes of the members in the background.
     """
 
@@ -49,8 +49,7 @@ class Members(Endpoints):
         """The URLs that have answered a probe, and have not failed since."""
         self._reached_at: dict[int, str] = {}
         self.leader = 0
-        self.silent: set[str] = set()
-        self.hurried: set[str] = set()
+        self.silent: dict[str, bool] = {}
         self.is_long_running = False
 
     @property
@@ -70,7 +69,7 @@ class Members(Endpoints):
     def round_of(self, call: Call) -> list[str]:
         """Leave out the silent URLs while there is another one. Behind a balancer, the members may never answer."""
         urls = self.urls
-        if self.silent.issuperset(urls):
+        if all(url in self.silent for url in urls):
             return urls
         return [url for url in urls if url not in self.silent or url == self._leader_for(call)]
 
@@ -133,11 +132,7 @@ class Members(Endpoints):
         self.leader = observed.leader_id or 0
 
     def note_silence(self, url: str) -> None:
-        if url in self.silent:
-            self.hurried.discard(url)
-        else:
-            self.hurried.add(url)
-        self.silent.add(url)
+        self.silent[url] = url not in self.silent
         self._probed_at.pop(url, None)
 
     def note_answer(self, url: str, status: NodeStatus | None) -> CtlError | None:
@@ -147,8 +142,7 @@ class Members(Endpoints):
                 self.note_silence(url)
                 return refusal
             self._learn(url, status)
-        self.silent.discard(url)
-        self.hurried.discard(url)
+        self.silent.pop(url, None)
         self._probed_at[url] = self._now()
         return None
 

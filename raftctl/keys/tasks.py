@@ -10,10 +10,11 @@ from typing import Any, NamedTuple, TypeVar
 
 from raft_engine.common.system.forks import PerProcess
 from raft_engine.common.system.tasks import wait_set
+from raftctl.client.connections import IdleConnections
 from raftctl.client.http_types import Reply
+from raftctl.client.transport import Attempt, Exchange
 from raftctl.keys.awaited_connection import AwaitedConnection
-from raftctl.keys.connections import Exchange, IdleConnections
-from raftctl.keys.driver import Attempt, Event, Task
+from raftctl.keys.driver import Event, Task
 from raftctl.keys.turns import Turns
 
 T = TypeVar("T")

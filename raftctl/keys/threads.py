@@ -8,16 +8,16 @@ import signal
 import ssl
 import threading
 import time
-import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar, cast
 
 from raft_engine.common.system.forks import PerProcess
+from raftctl.client.connections import Transport
 from raftctl.client.http_types import Reply
-from raftctl.keys.connections import Exchange, IdleConnections
-from raftctl.keys.driver import Attempt, Event, Task
+from raftctl.client.transport import Attempt
+from raftctl.keys.driver import Event, Task
 from raftctl.keys.turns import Turns
 
 T = TypeVar("T")
@@ -149,12 +149,8 @@ class _Event:
 class ThreadDriver:
     """The `Driver` for threads. A request runs on the caller's thread, and a forked child opens its own connections."""
 
-    def __init__(self) -> None:
-        from raftctl.keys.blocking_connection import BlockingConnection  # noqa: PLC0415 (httpx loads slowly)
-
-        self._connect = BlockingConnection
-        self._idle = idle = PerProcess(IdleConnections[BlockingConnection])
-        weakref.finalize(self, lambda: idle.get().close())
+    def __init__(self, transport: Transport | None = None) -> None:
+        self._transport = transport or Transport()
         self._turns = PerProcess(Turns)
 
     def now(self) -> float:
@@ -185,17 +181,7 @@ class ThreadDriver:
     async def send(self, attempt: Attempt) -> Reply:
         if attempt.tls is not None and attempt.tls.sslsocket_class is not ssl.SSLSocket:
             attempt.tls.__class__ = ssl.SSLContext  # gevent has replaced both classes, and the old ones no longer work
-        exchange = Exchange(attempt)
-        idle = self._idle.get()
-        connection = idle.take(exchange.route) or self._connect(exchange.route)
-        try:
-            with _interruptible(lambda: connection.interrupt(exchange)):
-                reply = connection.send(exchange)
-        except BaseException:
-            connection.close()
-            raise
-        idle.keep(exchange.route, connection)
-        return reply
+        return self._transport.send(attempt, _interruptible)
 
     def disconnect(self, endpoint: str | None = None) -> None:
-        self._idle.get().close(endpoint)
+        self._transport.close(endpoint)

@@ -23,7 +23,7 @@ from raft_engine.errors import TransportError
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.http import server
 from raft_engine.transport import connecting, listener
-from raftctl.client import transport
+from raftctl.client import connector, transport
 from tests.operator.kernel import Loop, kernel, sleep, wait_for, wake_all
 
 BALANCER = "127.3.0.1:9101"
@@ -323,6 +323,7 @@ class Seam(httpx.BaseTransport):
     def handle_request(self, request):
         sender, timeouts = kernel.current.process, request.extensions["timeout"]
         fate = sender.before_request(request.method)
+        sent_at = kernel.now
         sleep(LATENCY_S)
         address = request.url.netloc.decode()
         if network.is_cut(sender.host, request.url.host):
@@ -343,7 +344,11 @@ class Seam(httpx.BaseTransport):
         if fate == "lose the reply":
             raise httpx.ReadError("Connection reset by peer")
         if fate == "delay the reply":
-            sleep(random.choice((0.5, 2.0, timeouts["read"] + 0.1)))
+            delay_s = random.choice((0.5, 2.0, timeouts["read"] + 0.1))
+            left_s = max(0.0, sent_at + timeouts["read"] - kernel.now)
+            sleep(min(delay_s, left_s))
+            if delay_s >= left_s:
+                raise httpx.ReadTimeout("timed out")
         return httpx.Response(exchange.status, headers=exchange.headers, stream=exchange)
 
 
@@ -377,7 +382,7 @@ def install():
     connecting.awaited_addresses_of = _unresolved
     Loop.network = network
     listener.Acceptor, server.ManagementServer, httpx.HTTPTransport = Acceptor, Endpoint, Seam
-    transport.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make
+    connector.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make
     httpx._urls.urlparse = functools.cache(httpx._urls.urlparse)
     in_background = transport.in_background
     transport.in_background = lambda work: work() if kernel.current.process.is_quiet else in_background(work)

@@ -33,7 +33,7 @@ EMPTY = OK + b"content-length: 0\r\n\r\n"
 @pytest.fixture(autouse=True)
 def _kept_for_long(monkeypatch):
     """A pause of the process must not end a kept connection."""
-    monkeypatch.setattr(transport, "_KEEP_S", 3600)
+    monkeypatch.setattr(transport, "KEEP_S", 3600)
 
 
 @pytest.fixture
@@ -173,15 +173,14 @@ def test_a_large_body_does_not_outlast_the_operators_deadline(serve):
         over_a_narrow_link(serve, "GET", Deadline(2.0))
 
 
-def test_a_change_is_not_sent_after_its_timeout(serve, monkeypatch):
-    over, asked, resolve = threading.Event(), queue.SimpleQueue(), socket.getaddrinfo
+def test_a_change_is_not_sent_after_its_timeout(serve, monkeypatch, clock):
+    asked, connect = queue.SimpleQueue(), socket.create_connection
     port = serve(lambda connection: asked.put(request_of(connection)))
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *words: over.wait(60) and resolve(*words))
-    with pytest.raises(CtlError, match=r"no connection in 0\.05 s") as error:
-        send(port, "POST", timeout_s=0.05)
-    assert error.value.code == "unreachable"
-    over.set()
-    assert asked.get(timeout=60) == b""
+    monkeypatch.setattr(transport, "time", clock)
+    monkeypatch.setattr(socket, "create_connection", lambda *words: clock.sleep(60) or connect(*words))
+    with pytest.raises(CtlError, match="no connection in 60 s") as error:
+        send(port, "POST")
+    assert (error.value.code, asked.get(timeout=60)) == ("unreachable", b"")
 
 
 @pytest.mark.slow

@@ -9,9 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from raftctl.client import event_watch as watch
+from raftctl.client.connections import Transport
 from raftctl.client.http import Http
 from raftctl.client.server_sent_events import RawEvent
-from raftctl.client.transport import StatusError, Transport
+from raftctl.client.transport import StatusError
 from raftctl.errors import CtlError
 
 
@@ -66,7 +67,7 @@ def test_a_revoked_token_ends_the_watch_when_no_node_is_left(monkeypatch, status
 
 
 def test_a_new_stream_uses_the_renewed_token_before_the_old_one_is_refused(monkeypatch, tmp_path):
-    monkeypatch.setattr(Transport, "stream", lambda _self, _url, headers, **_: [headers["authorization"]])
+    monkeypatch.setattr(Transport, "stream", lambda _self, attempt: [attempt.headers["authorization"]])
     http = Http(request_timeout_s=1, token="old", token_file=tmp_path / "token")
     (tmp_path / "token").write_text("renewed")
     assert ["Bearer renewed"] == list(http.pieces("http://127.0.0.1:1/v1/events", headers={}, silent_s=1))

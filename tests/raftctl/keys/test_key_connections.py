@@ -39,8 +39,7 @@ FOUND = HEAD + b"content-length: 1\r\n\r\nv"
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
     """A pause of the process must end neither an attempt nor a kept connection."""
-    for module in ("connections", "blocking_connection", "awaited_connection"):
-        monkeypatch.setattr(f"raftctl.keys.{module}.KEEP_S", 3600)
+    monkeypatch.setattr("raftctl.client.transport.KEEP_S", 3600)
     monkeypatch.setattr("raftctl.keys.retries._GROWTH", (100,))
     monkeypatch.setenv("no_proxy", "*")
 

@@ -6,40 +6,59 @@ import contextlib
 import socket
 import ssl
 import threading
+import time
+from collections.abc import Iterator
 from typing import Any, Final
 
 import httpcore
+import httpx
 from httpcore._backends.sync import SyncStream
 
 from raft_engine.common.net.lookups import addresses_of
 from raft_engine.common.net.sockets import connect_to
 from raftctl.client.connector import connect_errors, new_pool
 from raftctl.client.http_types import Reply
-from raftctl.client.transport import check_coding
-from raftctl.keys.connections import KEEP_S, Connection, Exchange, Route
+from raftctl.client.transport import Exchange, Route, StatusError, check_coding
 
 _WRITE_BYTES: Final = 16 * 1024
 """The deadline is checked after each piece of this size."""
 
 
-class BlockingConnection(Connection):
+class BlockingConnection:
     """A connection for threads. It is opened by the first request, and again if the server has closed it."""
 
     def __init__(self, route: Route) -> None:
         self._stream = _Stream()
-        self._pool = new_pool(route.tls, route.proxy, KEEP_S, self._stream)
+        self._pool = new_pool(route, self._stream)
 
     def send(self, exchange: Exchange) -> Reply:
-        attempt = exchange.attempt
-        self._stream.exchange = exchange
-        with exchange.translating():
-            request = exchange.prepared(attempt.method, attempt.headers, attempt.body, exchange.trace)
-            with contextlib.closing(self._pool.handle_request(request)) as response:
-                check_coding(response)
-                for piece in response.iter_raw():
-                    exchange.receive(piece)
+        with exchange.translating(), contextlib.closing(self._request(exchange)) as response:
+            check_coding(response)
+            for piece in response.iter_raw():
+                exchange.receive(piece)
         del self._stream.exchange  # an idle connection keeps no bodies
         return Reply(response.status_code, dict(response.headers.items()), bytes(exchange.received))
+
+    def stream(self, exchange: Exchange) -> Iterator[bytes]:
+        """Yield the pieces of a body. The time of the exchange begins anew for each."""
+        with exchange.translating(), contextlib.closing(self._request(exchange)) as response:
+            check_coding(response)
+            if response.status_code != httpx.codes.OK:
+                raise StatusError(response.status_code, response.headers.get("x-raft-node"))
+            for piece in response.iter_raw():
+                yield piece
+                exchange.begun = time.monotonic()
+
+    def _request(self, exchange: Exchange) -> httpx.Response:
+        """Send the request, and return the reply once its headers have arrived."""
+        self._stream.exchange = exchange
+        request = exchange.prepared(exchange.trace)
+        try:
+            return self._pool.handle_request(request)
+        except (httpx.NetworkError, httpx.RemoteProtocolError):
+            if not exchange.may_repeat:
+                raise
+        return self._pool.handle_request(request)
 
     def interrupt(self, exchange: Exchange) -> None:
         """End a request from another thread. If it is still connecting, it ends after that, and sends nothing."""
@@ -62,6 +81,7 @@ class _Stream(httpcore.NetworkBackend, httpcore.NetworkStream):
         """Keeps `shut_down` from hitting a descriptor that was closed, and then reused for another file."""
 
     def connect_tcp(self, host: str, port: int, *_: Any, **__: Any) -> httpcore.NetworkStream:
+        self.exchange.wait_for_first_lookup()
         with connect_errors():
             ips = addresses_of(host, self.exchange.left_s())
             self._socket = connect_to(ips, port, self.exchange.left_s())
