@@ -82,7 +82,7 @@ class AsyncKeys(BaseKeys):
         with public_errors():
             async with self._in_turn(timeout_s) as call:
                 return await self._store.put(
-                    as_bytes(key), as_bytes(value), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
+                    as_bytes(key), as_bytes(value, "value"), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
                 )
 
     async def delete(self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None) -> None:
@@ -128,7 +128,7 @@ class AsyncKeys(BaseKeys):
             outage_s: How long to look for a working node after the first update.
         """
         check_seconds("outage_s", outage_s)
-        return Follower(self._store, as_bytes(prefix), outage_s)
+        return Follower(self._store, as_bytes(prefix, "prefix"), outage_s)
 
     def register(self, key: str | bytes, value: str | bytes, *, ttl_s: float = 15.0) -> AbstractAsyncContextManager[None]:
         """Return an `async with` block that writes a key, keeps it from expiring, and deletes it at the end.
@@ -138,7 +138,7 @@ class AsyncKeys(BaseKeys):
             value: The value, such as the address of this process.
             ttl_s: How long the key outlives a process that dies or is cut off, from 1 s to 24 h.
         """
-        return AsyncBlock("register", registered(self._store, as_bytes(key), as_bytes(value), ttl_s))
+        return AsyncBlock("register", registered(self._store, as_bytes(key), as_bytes(value, "value"), ttl_s))
 
     def lock(
         self, key: str | bytes, *, ttl_s: float = 15.0, wait_s: float | None = None
@@ -164,6 +164,6 @@ class AsyncKeys(BaseKeys):
             timeout_s: Replaces the client's timeout, which applies to each page.
         """
         with public_errors(is_read=True):
-            async for page in pages_in_turn(self._store, as_bytes(prefix), self._call(timeout_s)):
+            async for page in pages_in_turn(self._store, as_bytes(prefix, "prefix"), self._call(timeout_s)):
                 for key, value, revision in page.rows:
                     yield Item(as_text(key), value, revision)

@@ -46,6 +46,8 @@ class BaseKeys:
         timeout_s: float = 10,
         insecure_allow_plaintext: bool = False,
     ) -> None:
+        if not isinstance(token, str | None):
+            raise TypeError(f"token must be a str, not {type(token).__name__}")
         if token is not None and token_file is not None:
             raise ConfigError("pass either token or token_file")
         has_token = token is not None or token_file is not None
@@ -127,6 +129,8 @@ def _urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[str]:
         return endpoint_urls(endpoints, has_secret=has_secret)
     except ValueError as error:
         raise ConfigError(str(error)) from None
+    except (TypeError, AttributeError):
+        raise TypeError("endpoints must be a str, or a list of str") from None
 
 
 def _absolute(path: str | Path | None) -> Path | None:

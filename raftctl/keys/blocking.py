@@ -95,7 +95,9 @@ class Keys(BaseKeys):
         """
         with public_errors(), self._in_turn(timeout_s) as call:
             return run(
-                self._store.put(as_bytes(key), as_bytes(value), call, revision=if_revision, create=if_absent, ttl_s=ttl_s)
+                self._store.put(
+                    as_bytes(key), as_bytes(value, "value"), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
+                )
             )
 
     def delete(self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None) -> None:
@@ -145,7 +147,7 @@ class Keys(BaseKeys):
             AccessDenied: The credential of a step was refused.
         """
         check_seconds("outage_s", outage_s)
-        return Updates(Follower(self._store, as_bytes(prefix), outage_s))
+        return Updates(Follower(self._store, as_bytes(prefix, "prefix"), outage_s))
 
     def register(self, key: str | bytes, value: str | bytes, *, ttl_s: float = 15.0) -> AbstractContextManager[None]:
         """Return a `with` block that writes a key, keeps it from expiring, and deletes it at the end.
@@ -158,7 +160,7 @@ class Keys(BaseKeys):
             value: The value, such as the address of this process.
             ttl_s: How long the key outlives a process that dies or is cut off, from 1 s to 24 h.
         """
-        return entered(AsyncBlock("register", registered(self._store, as_bytes(key), as_bytes(value), ttl_s)))
+        return entered(AsyncBlock("register", registered(self._store, as_bytes(key), as_bytes(value, "value"), ttl_s)))
 
     def lock(self, key: str | bytes, *, ttl_s: float = 15.0, wait_s: float | None = None) -> AbstractContextManager[Lock]:
         """Return a `with` block that holds a lock. It excludes other such blocks and `raftctl lock`, and is not reentrant.
@@ -188,6 +190,6 @@ class Keys(BaseKeys):
             timeout_s: Replaces the client's timeout, which applies to each page.
         """
         with public_errors(is_read=True):
-            for page in iterate(pages_in_turn(self._store, as_bytes(prefix), self._call(timeout_s))):
+            for page in iterate(pages_in_turn(self._store, as_bytes(prefix, "prefix"), self._call(timeout_s))):
                 for key, value, revision in page.rows:
                     yield Item(as_text(key), value, revision)

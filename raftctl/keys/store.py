@@ -171,7 +171,7 @@ def _write_path(key: bytes, ttl_s: float | None = None) -> str:
 
 def _condition(revision: object, *, create: bool = False) -> dict[str, str]:
     if revision is not None and not isinstance(revision, int):
-        raise TypeError(f"a revision must be an int, not {type(revision).__name__}")
+        raise TypeError(f"if_revision must be an int, not {type(revision).__name__}")
     if revision is not None and revision < 1:
         raise usage(f"the revision is {revision}, but revisions begin at 1", "to create a key, pass if_absent=True")
     return condition(revision, create=create)
@@ -180,7 +180,7 @@ def _condition(revision: object, *, create: bool = False) -> dict[str, str]:
 def _encoded(operation: object) -> dict[str, object]:
     match operation:
         case Put(key, value):
-            return {"op": "put", "key_base64": as_bytes(key), "value_base64": as_bytes(value)}
+            return {"op": "put", "key_base64": as_bytes(key), "value_base64": as_bytes(value, "value")}
         case Delete(key):
             return {"op": "delete", "key_base64": as_bytes(key)}
         case Check(key, revision):

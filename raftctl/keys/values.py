@@ -58,13 +58,13 @@ class Check:
     revision: int | None
 
 
-def as_bytes(given: str | bytes) -> bytes:
-    """Return a key or a value as it is stored."""
+def as_bytes(given: str | bytes, name: str = "key") -> bytes:
+    """Return a key or a value as it is stored. `name` is that of the argument."""
     if isinstance(given, str):
         return given.encode("utf-8", "surrogateescape")
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
-    raise TypeError(f"keys and values must be str or bytes, not {type(given).__name__}")
+    raise TypeError(f"{name} must be str or bytes, not {type(given).__name__}")
 
 
 def check_seconds(name: str, given: object) -> None:

@@ -187,6 +187,13 @@ def test_a_time_with_a_unit_is_refused_by_name(model, call, arguments, name):
     assert model.sent == []
 
 
+@pytest.mark.parametrize("name", ["key", "value", "if_revision", "endpoints", "token"])
+def test_another_wrong_type_is_refused_by_name(name):
+    given = {"endpoints": URLS, "token": None, "key": "k", "value": "v", name: 1.5}
+    with pytest.raises(TypeError, match=f"^{name} must be"):
+        Keys(given.pop("endpoints"), token=given.pop("token")).put(**given)
+
+
 def test_a_wait_for_the_loss_names_its_wrong_time():
     with lock() as held, pytest.raises(TypeError, match="timeout_s"):
         held.wait_lost("1s")
