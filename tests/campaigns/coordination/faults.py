@@ -7,6 +7,7 @@ manager, so that it can last through a fault of the nodes.
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator
@@ -128,6 +129,20 @@ def rebuild(choose: Callable[[Stage], list[Node]], stage: Stage) -> None:
     _operate(stage, "rejoin-node", str(node.node_id), "--yes", "--confirm", stage.cluster.name)
 
 
+def replace_leader(stage: Stage) -> None:
+    """The leader is removed, and goes on answering for a while. Then an empty node takes its place."""
+    cluster, node = stage.cluster, stage.cluster.leader()
+    confirmed = ("--yes", "--confirm", cluster.name)
+    _operate(stage, "member", "remove", str(node.node_id), *confirmed)
+    _endure(stage, [node])
+    node.kill()
+    shutil.rmtree(node.data)
+    node.start()
+    _operate(
+        stage, "member", "add", f"{node.node_id}={','.join(cluster.addresses(node.node_id).values())}", "--voter", *confirmed
+    )
+
+
 def restore(stage: Stage) -> None:
     """All nodes are lost while a job runs, and the backup is older than the last tokens."""
     cluster = stage.cluster
@@ -169,6 +184,7 @@ OF_NODES: dict[str, Callable[[Stage], None]] = {
     "install a snapshot": install_snapshot,
     "rebuild the leader": partial(rebuild, _leader),
     "rebuild a follower": partial(rebuild, _follower),
+    "replace the leader": replace_leader,
     "restore a backup": restore,
     "renew the credentials": lambda stage: stage.cluster.renew_credentials(),
 }
