@@ -315,6 +315,14 @@ class _StartFirst(Rejoin):
         """Return a driver that need not be able to wipe."""
         return driver_of(run, self._target, self.params.driver, self.params.timeout_s)
 
+    def _try_tools(self, run: Run) -> None:
+        """Check the driver, unless a real run would need the user's own `check`.
+
+        That command may need a running node, as `docker exec` does. The rebuild runs it after the start.
+        """
+        if self.params.driver != "command" or run.session.flags.dry_run:
+            super()._try_tools(run)
+
     def start_process(self, session: Session, cluster: str) -> Observation:
         """Start the node, and return the first poll that shows whether the leader accepts its directory.
 

@@ -159,6 +159,9 @@ class Rebuild(Runbook):
         params = self.params
         return driver_of(run, params.node, params.driver, params.timeout_s, wipes=not params.blank)
 
+    def _try_tools(self, run: Run) -> None:
+        self._driver(run).check()
+
     def _check_incarnation(self, status: NodeStatus | None) -> None:
         """Refuse a node whose directory was replaced since the plan was made."""
         planned = self.state.incarnation
@@ -351,7 +354,7 @@ class Rejoin(Rebuild):
                 title=f"Stop node {node} {how_by(driver)}",
                 driver=driver,
                 stops=True,
-                try_tools=lambda run: self._driver(run).check(),
+                try_tools=self._try_tools,
                 precheck=self._before_stop,
                 rules=self._rules_to_stop,
                 do=self._stop,

@@ -169,7 +169,7 @@ class RejoinBlank(Rebuild):
             name="start",
             title=f"Start node {node} {how_by(driver)}",
             driver=driver,
-            try_tools=lambda run: self._driver(run).check(),
+            try_tools=self._try_tools,
             do=self._start,
             undo=lambda run: self._driver(run).stop(),
             undo_rules=lambda _run, observed: [quorum_stays(observed, node)],

@@ -67,6 +67,16 @@ def test_a_node_that_is_down_is_started_and_then_rebuilt(cluster, raftctl, is_do
     assert (cluster.state_of(3), cluster.wipes, cluster.incarnations[3]) == (WELL, wipes, [incarnation * 32])
 
 
+def test_a_check_that_needs_a_running_node_does_not_prevent_its_start(cluster, raftctl, is_down, monkeypatch):
+    def check(_driver):
+        if 3 in cluster.down:
+            raise CtlError("command_failed", "the container is not running")
+
+    monkeypatch.setattr(CommandDriver, "check", check)
+    raftctl(LINE)
+    assert (cluster.state_of(3), cluster.wipes) == (WELL, 1)
+
+
 def test_a_node_is_started_only_by_a_confirmed_plan_whose_rules_hold(cluster, raftctl, clock, is_down):
     raftctl("rejoin-node 3 --dry-run")
     raftctl("rejoin-node 3 --yes", code=2)
