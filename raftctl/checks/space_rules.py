@@ -52,8 +52,13 @@ def space_on_new_member(observed: Observation, status: NodeStatus | None) -> Fin
         return SPACE_UNKNOWN
     node = status.node_id
     free = status.free_bytes
-    received = 0 if observed.has_caught_up(node, math.inf) else _received_bytes(source, status)
-    database = min(received, _database_bytes(source))
+    is_in_memory = status.kv is not None and status.reports_file_size and not status.file_bytes
+    if observed.has_caught_up(node, math.inf):
+        received, database = 0, 0
+    elif is_in_memory:
+        received, database = _snapshot_bytes(source), 0
+    else:
+        received, database = _received_bytes(source, status), _database_bytes(source)
     needed = max(received, database + min(database, BULK_RESERVE_BYTES))  # as in `bulk_space.require_space`
     with_reserve = received + max(SPACE_RESERVE_BYTES, _reserve_bytes(source, status))
     measured = f"{human_bytes(free)} free on node {node}"

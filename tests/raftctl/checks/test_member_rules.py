@@ -470,10 +470,17 @@ def test_a_rebuild_warns_if_the_reserve_will_not_fit(missing, verdict):
     },
 )
 def test_a_new_member_needs_space_for_the_data_and_should_have_its_reserve(free, flow, verdict):
-    own = {1: CHECKPOINT | {"kv": STORE, "version": "0.4.0"}, 4: {"free_bytes": free, "version": "0.4.0"}}
+    new = {"free_bytes": free, "kv": {"file_bytes": 28672}, "version": "0.4.0"}
+    own = {1: CHECKPOINT | {"kv": STORE, "version": "0.4.0"}, 4: new}
     with_learner = poll(learners=1, own=own, replication={4: {"state": flow or "probe"}})
     observed = with_learner if flow else poll(own=own)
     assert space_on_new_member(observed, with_learner.status(4)).verdict == verdict
+
+
+@pytest.mark.parametrize(("free", "verdict"), [(FILE, "ok"), (STORE["bytes"], "fail")])
+def test_a_new_member_with_the_store_in_memory_needs_space_only_for_a_snapshot(free, verdict):
+    own = {1: CHECKPOINT | {"kv": STORE, "version": "0.8.0"}, 4: {"free_bytes": free, "kv": {}, "version": "0.8.0"}}
+    assert space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
 
 
 def test_without_a_leader_the_target_needs_the_reserve_whatever_it_discards():

@@ -231,7 +231,7 @@ def test_no_rule_of_a_replacement_waits_for_the_old_node(cluster, raftctl, fault
 )
 def test_the_space_of_a_new_node_is_checked(cluster, raftctl, line, free_bytes, code, verdict):
     cluster.nodes[1]["kv"] = {"keys": 0, "bytes": 10**8, "file_bytes": 10**8}
-    cluster.nodes[4]["free_bytes"] = free_bytes
+    cluster.nodes[4] |= {"free_bytes": free_bytes, "kv": {"file_bytes": 28672}}
     rules = raftctl(f"{line} --dry-run -o json", code=code).data["rules"]
     assert [one["verdict"] for one in rules if one["rule"] == "space"] == [verdict]
 
@@ -239,7 +239,7 @@ def test_the_space_of_a_new_node_is_checked(cluster, raftctl, line, free_bytes, 
 @pytest.mark.slow
 def test_an_override_holds_for_every_step_of_an_addition(cluster, raftctl):
     cluster.nodes[1]["kv"] = {"keys": 0, "bytes": 10**8, "file_bytes": 10**8}
-    cluster.nodes[4]["free_bytes"] = 10**8
+    cluster.nodes[4] |= {"free_bytes": 10**8, "kv": {"file_bytes": 28672}}
     raftctl(f"member add {NEW} --voter --yes --override space")
     cluster.sins.remove("3 voters became 4")
     assert cluster.voters == [1, 2, 3, 4]
