@@ -32,7 +32,7 @@ from raftctl.client.replies import code_of, failure, require_endpoint, require_e
 from raftctl.client.tls import explained
 from raftctl.client.transport import Attempt, NoReplyError, NotSentError, cause_of
 from raftctl.cluster.models import NodeStatus
-from raftctl.errors import CtlError, ExitCode
+from raftctl.errors import CtlError, ExitCode, or_error
 from raftctl.keys.driver import Driver
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.retries import Call as Call  # noqa: PLC0414 (callers find it here)
@@ -104,10 +104,11 @@ class Caller:
             call.request_id = os.urandom(16).hex()
         retries = Retries(call, self.driver.now(), self.attempt_s, request.wait_s or 0.0)
         while True:
+            if (division := or_error(self.identity.check_is_one)) is not None:
+                raise retries.final(division)
             access_version = self.access.refresh()
             call.sent_at = self.driver.now()
             try:
-                self.identity.check_is_one()
                 call.endpoint = self.endpoints.choose(call, retries)
                 return await self._attempt(call.endpoint, request, call, retries)
             except TooLateError:

@@ -138,6 +138,8 @@ class Members(Endpoints):
     def note_answer(self, url: str, status: NodeStatus | None) -> CtlError | None:
         """Record an answer, or return why its node is of no use. An answer without a status may be a balancer's."""
         if status is not None and status.cluster_id:
+            if not self._identity.id:  # this is an endpoint, and its members' addresses may lead to another cluster
+                self._identity.learn({url: status}, is_sure=False)
             if refusal := self._identity.refusal(url, status.cluster_id):
                 self.note_silence(url)
                 return refusal

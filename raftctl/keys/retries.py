@@ -175,12 +175,12 @@ class Retries:
         """
         insists = (self._call.persists or self.unknown_outcome is not None) and not error.meaning.is_lasting
         if self._call.once or not (is_worth_repeating(error) or insists):
-            raise self._final(error)
+            raise self.final(error)
         if not self.tried.issuperset(urls):
             return 0.0
         self.tried.clear()
         if lasting := self._lasting_error([self._call.errors[url] for url in urls]):
-            raise self._final(lasting)
+            raise self.final(lasting)
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _PAUSE_MAX_S)
         return pause_s * _jitter.uniform(0.5, 1.0) if self._call.timeout_s else math.inf
 
@@ -200,7 +200,8 @@ class Retries:
     def _is_hopeless(self, error: CtlError) -> bool:
         return error.meaning.is_lasting or (is_other_server(error) and not self._call.persists)
 
-    def _final(self, error: CtlError) -> CtlError:
+    def final(self, error: CtlError) -> CtlError:
+        """Return the error of a call that ends with `error` before its time is over."""
         return error if self.unknown_outcome in {None, error} else _deadline_error(error, self.unknown_outcome, 0.0, "")
 
     def at_deadline(self, urls: Sequence[str], option: str) -> CtlError:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import httpx
 import pytest
 
+from raftctl.client.http import Http
 from raftctl.errors import CtlError
 from raftctl.keys import ConfigError, ForwardToLeader, Keys, OutcomeUnknown, RaftError, Unavailable
+from raftctl.keys.engine_client import EngineClient
 from raftctl.keys.threads import run
 from tests.raftctl.fake_cluster import REFUSED, FakeCluster, log_id, node_of, problem, url
 
@@ -149,3 +151,36 @@ def test_released_except_clauses_catch_an_unavailable_cluster(cluster):
     cluster.lead(None)
     with pytest.raises(ForwardToLeader):
         Keys.from_context().get("k")
+
+
+def test_a_members_address_leads_to_no_other_cluster_without_a_context(cluster, raftctl):
+    replace(cluster, 2, 3)
+    answer(cluster, problem(503, "no_leader"))
+    raftctl(f"kv put k v -e {url(1)}")
+    assert cluster.writes == [OURS]
+
+
+def test_a_holder_with_one_endpoint_moves_to_no_other_cluster(cluster):
+    store = EngineClient(Http(request_timeout_s=5.0), [url(1)]).long_running_store(3.0)
+    replace(cluster, 2)
+    run(store.get(b"k", store.call()))
+    cluster.down[1] = REFUSED
+    run(store.put(b"k", b"v", store.call()))
+    assert cluster.writes == [OURS]
+
+
+@pytest.mark.parametrize(("first_answer", "code"), [(problem(409, "other_cluster"), "other_cluster"), (LOST, "reply_lost")])
+def test_several_successors_end_a_call_at_once(cluster, first_answer, code):
+    def count(error):
+        retried.append(error)
+        assert len(retried) < 10
+
+    retried = []
+    store = Keys.from_context()._store
+    run(store.get(b"k", store.call()))
+    answer(cluster, first_answer)
+    for node in (1, 2, 3):
+        cluster.nodes[node]["cluster_id"] = str(node) * 32
+    with pytest.raises(CtlError, match="different clusters") as ended:
+        run(store.put(b"k", b"v", store.call(on_retry=count)))
+    assert (ended.value.code, cluster.writes) == (code, [])
