@@ -15,7 +15,7 @@ from tests.simulation.mutants import ROOT, changed, source_file
 
 def _insisting_on_the_leader(when: str) -> tuple[Edit, ...]:
     """Return the edits with which some requests name the first leader that the client has heard of."""
-    heard, sent = "        self.endpoints.note_answer(url)\n", "        headers |= request.headers\n"
+    heard, sent = "        self.endpoints.note_reply(url, reply)\n", "        headers |= request.headers\n"
     remember = '        self.leader = getattr(self, "leader", None) or reply.headers.get("x-raft-leader", "").lstrip("0")\n'
     insist = f'        if getattr(self, "leader", None) and {when}:\n            headers["x-raft-node"] = self.leader\n'
     return Edit("raftctl.keys.calls", heard, heard + remember), Edit("raftctl.keys.calls", sent, sent + insist)
