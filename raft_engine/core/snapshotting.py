@@ -155,6 +155,13 @@ def _build(state: RaftState, now: Millis, out: Outbox) -> None:
     out.push(BuildSnapshot())
 
 
+def _hint_for_failed(state: RaftState, event: SnapshotBuilt) -> str:
+    """Return what to do about a snapshot that was not built."""
+    if not event.failure:
+        return "ask again later"
+    return Hint(run("see", "raftctl doctor")) if state.damage is not None else "remove the cause, then ask again"
+
+
 def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: Outbox) -> None:
     """Use a finished snapshot, or report that the state machine deferred it."""
     state.building_snapshot = False
@@ -162,8 +169,7 @@ def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: 
     if event.meta is None:
         for waiter in state.snapshot_waiters:
             detail = event.failure or "the state machine deferred the snapshot"
-            hint = "remove the cause, then ask again" if event.failure else "ask again later"
-            out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=hint))
+            out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=_hint_for_failed(state, event)))
         state.snapshot_waiters.clear()
         return
     if event.meta.last_log_id.index >= state.snapshot.last_log_id.index:

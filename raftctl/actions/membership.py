@@ -25,7 +25,7 @@ from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import config_settled, has_intact_data, intact_copy, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.space_rules import space_for_fewer_voters, space_on_new_member
-from raftctl.checks.trigger_rules import check_member, has_leader
+from raftctl.checks.trigger_rules import check_member, for_lagging, has_leader
 from raftctl.client.links import with_links_for_handover
 from raftctl.client.progress import await_last_entry
 from raftctl.cluster.majority import majority
@@ -200,14 +200,15 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
     _require_leader_and_members(session, observed, nodes)
     membership = observed.membership
     joining = [node for node in nodes if node not in membership.voters]
-    lags = [lag for node in joining if (lag := observed.why_behind(node, LAG_MAX))]
-    progress = "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up"
+    lags = {node: lag for node in joining if (lag := observed.why_behind(node, LAG_MAX))}
+    caught_up = f"at most {LAG_MAX} entries behind, and receiving entries"
+    progress = "; ".join(lags.values()) or f"{node_list(nodes, 'has', 'have')} caught up"
     present_learners = are("learner", membership.learners)
     required = node_list(nodes, "is a learner", "are learners")
     are_members = {*nodes} <= {*membership.members}  # a voter passes too, so that the command can be repeated
     rules = [
         finding("target-learner", are_members, present_learners, required, hint=Command("member add", HOST)),
-        finding("target-caught-up", not lags, progress, f"at most {LAG_MAX} entries behind, and receiving entries"),
+        finding("target-caught-up", not lags, progress, caught_up, hint=for_lagging(observed, lags)),
     ]
     return _change_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, Role.VOTER)
 

@@ -182,7 +182,7 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if facts.now.is_new_incarnation(status):
             yield _unexpected_incarnation(facts, status)
-        elif not status.is_started:
+        elif not status.is_started and not facts.now.awaits_first_snapshot(status):
             evidence = f"is {status.bootstrap_state}"
             if facts.now.membership.configs:
                 yield Diagnosis(Severity.WARN, evidence, to_join(facts.now, status), node=status.node_id)

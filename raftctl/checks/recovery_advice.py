@@ -60,6 +60,7 @@ FOR_SILENT_LEADER: Final = Advice(
     "if this persists, the node is still the leader, and only its endpoint is unreachable from here",
 )
 IF_LOST: Final = Advice("if that directory is lost", Command("recover plan", REPORT))
+TO_AWAIT_CATCH_UP: Final = Advice("to wait until the node has caught up", Command("health", wait=True, timeout="15m"))
 TO_GROW: Final = Advice("start a new node, then", Command("member add", HOST, voter=True))
 TO_RESTORE_ETCD: Final = Command("backup restore", from_survivor=True)
 IF_ALL_CORRUPT: Final = Advice("if no majority has intact data", Command("backup restore", FILE))

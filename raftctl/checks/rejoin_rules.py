@@ -27,6 +27,7 @@ from raftctl.checks.member_rules import (
     voters_up_without,
 )
 from raftctl.checks.recovery_advice import (
+    TO_AWAIT_CATCH_UP,
     TO_GROW,
     for_missing_directory,
     for_new_incarnation,
@@ -125,6 +126,9 @@ def _identity(observed: Observation, target: int) -> Finding:
     if lacks_acknowledged_entries(observed, status) or is_earlier_incarnation:
         text = f"{measured}; it has lost acknowledged entries, and may have lost its vote"
         return finding("identity", False, text, _SAME_NODE, hint=for_older_copy(observed, target))
+    if observed.awaits_first_snapshot(status):
+        text = f"node {target} is still receiving its first snapshot"
+        return finding("identity", False, text, _SAME_NODE, hint=TO_AWAIT_CATCH_UP)
     if not status.is_started or status.incarnation not in incarnations:
         hint = for_new_incarnation(observed, target).under("its data directory is new") if incarnations else ""
         return finding("identity", False, measured, _SAME_NODE, hint=hint)

@@ -6,15 +6,21 @@ The module also words what a start or restart means for a drained node.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
 
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.texts.wording import to_make_space
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, finding, warning
 from raftctl.checks.leader_fitness import lasting_fault
-from raftctl.checks.member_rules import no_other_recovering
-from raftctl.checks.recovery_advice import TO_GROW, for_new_incarnation, no_leader, to_add_again, voters_up
+from raftctl.checks.member_rules import has_intact_data, no_other_recovering
+from raftctl.checks.recovery_advice import (
+    TO_AWAIT_CATCH_UP,
+    TO_GROW,
+    for_new_incarnation,
+    no_leader,
+    to_add_again,
+    voters_up,
+)
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import FullDisk, NodeStatus, Replication, index_of
 from raftctl.cluster.observation import Absence, NodeReport, Observation
@@ -22,8 +28,6 @@ from raftctl.cluster.quorum import count
 from raftctl.cluster.states import Flow
 from raftctl.errors import CtlError
 from raftctl.text import are, human_bytes, listed, node_list
-
-_WAIT: Final = Advice("to wait until the node has caught up", Command("health", wait=True, timeout="15m"))
 
 
 def check_member(observed: Observation, node: int) -> None:
@@ -89,14 +93,15 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
 def _target_caught_up(observed: Observation, to: int, replication: Replication) -> Finding:
     required = f"at most {LAG_MAX} entries behind, and receiving entries"
     if why_behind := observed.why_behind(to, LAG_MAX):
-        return finding("target-caught-up", False, why_behind, required, hint=_WAIT)
+        return finding("target-caught-up", False, why_behind, required, hint=TO_AWAIT_CATCH_UP)
     return finding("target-caught-up", True, f"node {to} is {replication.condition}", required)
 
 
 def _target_voter(observed: Observation, node: int) -> Finding:
     voters = observed.membership.voters
     if node in observed.membership.learners:
-        hint = Advice("a learner cannot lead", Command("member promote", node))
+        wait = TO_AWAIT_CATCH_UP if _is_catching_up(observed, node) else Advice()
+        hint = Advice(wait, "a learner cannot lead", Command("member promote", node))
     elif node in voters:
         hint = Advice()
     else:
@@ -123,7 +128,7 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
     why_not_up = _why_not_up(observed, to)
     measured = why_not_up or f"node {to} answers"
     required = f"node {to} answers, its engine is running, and the leader reaches it"
-    wait = _WAIT if _is_catching_up(observed, to) else ""
+    wait = TO_AWAIT_CATCH_UP if _is_catching_up(observed, to) else ""
     hint = Advice(wait, see("doctor"), f"voters that are up: {listed(observed.up_without(to))}")
     overridable = _may_be_up_unseen(observed, to)
     return finding("target-reachable", why_not_up is None, measured, required, hint=hint, overridable=overridable)
@@ -236,9 +241,20 @@ def _is_catching_up(observed: Observation, node: int) -> bool:
     return bool(why_catching_up(observed, node))
 
 
+def for_lagging(observed: Observation, nodes: Collection[int]) -> Advice:
+    """Return what to do about nodes that have not caught up."""
+    return TO_AWAIT_CATCH_UP if all(_is_catching_up(observed, node) for node in nodes) else see("doctor")
+
+
 def _needs_more_than_time(observed: Observation, node: int, replication: Replication) -> bool:
-    """Return whether waiting cannot help: the leader is stalled, or the node does not run, is fenced or is cut off."""
-    if observed.has_stalled_leader or not observed.runs(node):
+    """Return whether waiting cannot help.
+
+    That is so if the leader is stalled, or if the node does not run, rejects its snapshot, is fenced or is cut off.
+    """
+    status = observed.status(node)
+    if observed.has_stalled_leader or status is None or not observed.runs(node):
+        return True
+    if status.has_alarm("snapshot_rejected") and not replication.snapshot_sent_bytes:  # the alarm outlasts its cause
         return True
     return observed.absence(node) is Absence.FENCED or replication.state == Flow.UNREACHABLE
 
@@ -352,7 +368,7 @@ def without_data(observed: Observation, status: NodeStatus) -> tuple[str, Advice
     if observed.is_new_incarnation(status):
         hint = for_new_incarnation(observed, node)
     elif _is_catching_up(observed, node):
-        hint = _WAIT
+        hint = TO_AWAIT_CATCH_UP
     elif observed.leader is None:
         _why, to_get_leader = no_leader(observed)
         hint = Advice(to_get_leader)
@@ -459,8 +475,16 @@ def _target_not_leader(observed: Observation, to: int) -> Finding:
     required = f"node {to} does not lead"
     if not observed.leads(to):
         return finding("target-not-leader", True, measured, required)
-    hint = Advice("first", Command("trigger transfer-leader")) if observed.up_without(to) else no_successor(observed).hint
-    return finding("target-not-leader", False, measured, required, hint=hint)
+    return finding("target-not-leader", False, measured, required, hint=_to_replace_leader(observed, to))
+
+
+def _to_replace_leader(observed: Observation, leader: int) -> Advice:
+    successors = observed.up_without(leader)
+    if not successors:
+        return no_successor(observed).hint
+    if not any(has_intact_data(observed, node) for node in successors):  # a damaged leader hands leadership back
+        return Advice(f"do not empty node {leader}, because no other voter that is up has intact data", see("doctor"))
+    return Advice("first", Command("trigger transfer-leader"))
 
 
 def _quorum_without(observed: Observation, to: int) -> list[Finding]:

@@ -533,6 +533,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         incarnations = self.membership.incarnations.get(status.node_id, ())
         return bool(incarnations) and status.incarnation not in incarnations
 
+    def awaits_first_snapshot(self, status: NodeStatus) -> bool:
+        """Return whether a new learner is receiving its first snapshot. Until that has arrived, it reports itself as blank."""
+        if status.is_started or status.node_id in self.membership.voters or self.is_new_incarnation(status):
+            return False
+        replication = self.replication(status.node_id)
+        return replication is not None and replication.state == Flow.SNAPSHOT
+
     def role(self, node_id: int | None) -> Role:
         if node_id in self.membership.voters:
             return Role.VOTER
