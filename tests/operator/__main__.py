@@ -244,13 +244,20 @@ def table(options):
     from tests.operator.table import CELLS
 
     cells = [(state, name) for state, row in CELLS.items() for name in row if re.search(options.table, f"{state}: {name}")]
-    failures = 0
+    failures, followed = 0, set()
     for state, name in cells:
-        outcome = Job(options.first, CellRun, state=state, name=name).outcome()
-        failures += bool(outcome.kind)
-        if outcome.kind or options.trace:
-            print(f"== {state}: {name}", *outcome.log, outcome.text, sep="\n", flush=True)
-    print(f"{len(cells)} cells, {failures} failed")
+        paths = [()]
+        for choices in paths:  # it grows by each step of a hint that no run in this state has followed
+            outcome = Job(options.first, CellRun, state=state, name=name, choices=choices).outcome()
+            if outcome.kind or options.trace:
+                print(f"== {state}: {name} {list(choices)}", *outcome.log, sep="\n", flush=True)
+            if outcome.kind:
+                failures += 1
+                print(f"cell {state}: {name} fails: {outcome.text}", flush=True)
+                break
+            paths += [path for step, path in outcome.untaken.items() if (state, step) not in followed]
+            followed |= {(state, step) for step in outcome.untaken}
+    print(f"{len(cells)} cells and {len(followed)} further steps of their hints, {failures} failed")
     return bool(cells) and not failures
 
 

@@ -15,6 +15,10 @@ from tests.operator.procedures import SURE
 
 COMMANDS_MAX = 10
 ROUNDS_MAX = 16
+_TRANSFER_S = 120.0
+_UNITS = {"B": 1, "KiB": 2**10, "MiB": 2**20}
+_SLACK_BYTES = 128 * 2**10
+"""A printed size is rounded, and a node goes on writing."""
 _COMMAND = re.compile(r"raftctl ((?:-c \w+ )?)((?:[a-z][\w-]*)(?: (?:--?[\w-]+|[\w./:=,'-]*\w'?))*)")
 _PROSE = re.compile(r",? (?:or|unless|continues|finishes|undoes|writes|shows|starts|adds|lists|then|as|and) .*")
 _ONLY_LOOKS = ("status", "doctor", "watch", "top", "nodes", "runs list", "runs show", "context show", "context list")
@@ -43,6 +47,7 @@ class Operator:
                 return
             if not any(self.follow(one["fix"] or "", one["node"], desk) for desk, one in findings):
                 sleep(ELECTION_S)
+                world.settle(lambda: not world.is_sending_snapshot, _TRANSFER_S)
                 if world.let_lock_expire():
                     self._tried.clear()
             if len(self.typed) > COMMANDS_MAX:
@@ -140,6 +145,18 @@ class Operator:
         machine.start()
         return True
 
+    def enlarge_disk(self, node, found):
+        """Add the space that the advice names, or else plenty."""
+        machine = self.world.machine(int(found["node"] or node))
+        if machine.disk_bytes is None:
+            return False
+        if found["size"]:
+            machine.disk_bytes += int(float(found["size"]) * _UNITS[found["unit"]]) + _SLACK_BYTES
+        else:
+            machine.disk_bytes = None
+        self._tried.clear()
+        return True
+
     def save_backup(self, node, found):
         world = self.world
         if world.illness():
@@ -181,6 +198,7 @@ BY_HAND = {
     r"^stop its process": Operator.stop,
     r"move its data directory away": Operator.empty,
     r"stop (?:every node|node (\d+)), then run [\w ]+: raft-engine set-address --config \S+ ([^;]*)": Operator.set_addresses,
+    r"free (?P<size>[\d.]+) (?P<unit>\w+) on node (?P<node>\d+)|enlarge (?:the disk|it\b)": Operator.enlarge_disk,
     r"^raftctl (backup save FILE)$": Operator.save_backup,
     r"if a majority is destroyed: raftctl recover plan": Operator.recover,
 }

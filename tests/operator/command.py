@@ -67,6 +67,7 @@ class Command(Terminal):
         self.dead = set(world.members) - world.engines().keys()
         self.is_quiet = self.was_calm and not events
         self._disturbances = world.disturbances
+        self._began_alone = not world.running
         self.promise = promise_of(world, self)
 
     def _parse(self, words):
@@ -108,6 +109,11 @@ class Command(Terminal):
     @property
     def is_undisturbed(self):
         return self.was_calm and self.world.disturbances == self._disturbances
+
+    @property
+    def is_alone(self):
+        """Whether no event and no other command has met it. The cluster may be in trouble."""
+        return self._began_alone and self.world.disturbances == self._disturbances
 
     @property
     def met_only_everyday_events(self):
@@ -249,6 +255,7 @@ class Command(Terminal):
                 world.fail("beyond the plan", f"{self} has caused {kind} of {subject}")
             if not is_sure:
                 continue
+            self._judge_copies(kind, subject)
             self.changes.append((kind, subject))
             for first in world.runs.values():
                 first.is_overtaken |= first is not self.origin
@@ -261,6 +268,13 @@ class Command(Terminal):
                 machine.wiped_by = None
             elif kind in {"init", "new-cluster"} and machine.node is not None:
                 self._began_cluster(machine, exchange.cluster_id)
+
+    def _judge_copies(self, kind, node):
+        """Fail a wipe while no other member has intact data, and the removal of the last member that has."""
+        world = self.world
+        gives_up_data = kind in {"wipe", "retire"} or (kind == "remove" and world.machine(node).has_intact_copy)
+        if gives_up_data and not world.intact_copies() - {node}:
+            world.fail("last copy", f"{self} has caused {kind} of {node}, although no other member has intact data")
 
     def _began_cluster(self, machine, before):
         world = self.world

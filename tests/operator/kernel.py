@@ -66,6 +66,10 @@ class Process:
         for thread in self.threads:
             thread.wake()
 
+    def measure_disk(self):
+        """Return the size of its disk, and the free bytes."""
+        return 2 * 10**11, 10**11
+
     def attach(self):
         """Make the standard streams and the environment those of this process."""
 
@@ -431,6 +435,10 @@ def wall_clock():
     return kernel.epoch + kernel.now + kernel.current.process.ahead_s
 
 
+def _disk_status(size_bytes, free_bytes):
+    return os.statvfs_result((1, 1, size_bytes, free_bytes, free_bytes, 0, 0, 0, 0, 255))
+
+
 def install():
     """Replace threads, clocks and random numbers of the standard library, for good."""
     assert not {"raftctl", "raft_engine"} & sys.modules.keys(), "the product has taken the real ones already"
@@ -456,5 +464,5 @@ def install():
     seed = random.Random.seed
     random.Random.seed = lambda self, a=None, version=2: seed(self, random.getrandbits(64) if a is None else a, version)
     os.fsync = os.fdatasync = lambda _descriptor: None
-    os.statvfs = lambda _path: os.statvfs_result((4096, 4096, 1 << 22, 1 << 21, 1 << 21, 0, 0, 0, 0, 255))
+    os.statvfs = lambda _path: _disk_status(*kernel.current.process.measure_disk())
     gc.collect = lambda generation=2: 0

@@ -1,7 +1,7 @@
 """Faults that raftctl has had, each as a small change of its source: what the operator simulator
 must find.
 
-    python -m tests.operator.known_faults [NAME…]      hunt them, and print the seed that finds each
+    python -m tests.operator.known_faults [NAME…]      hunt them, and print the seed or cell that finds each
 
 A change must fit exactly once.
 """
@@ -22,14 +22,24 @@ SEEDS_MAX = 40
 
 @dataclass(frozen=True)
 class Fault(Mutant):
-    """`by`: the commands and events that the simulator draws to find it. `rule`: the one of the ten that it breaks."""
+    """`by`: the commands and events that the simulator draws to find it, or a cell of the table as "STATE: COMMAND".
+
+    `rule`: the one of the ten that it breaks.
+    """
 
     rule: int
 
+    @property
+    def is_in_table(self):
+        return ": " in self.by
+
 
 def fault(name, rule, focus, breaks, *changes):
-    """Return a fault. Each change is a module below raftctl, its old text, and the new one."""
-    return Fault(name, breaks, tuple(Edit(f"raftctl.{module}", old, new) for module, old, new in changes), focus, rule)
+    """Return a fault. Each change is a module of raft_engine or below raftctl, its old text, and the new one."""
+    edits = [
+        Edit(module if module.startswith("raft_engine.") else f"raftctl.{module}", *texts) for module, *texts in changes
+    ]
+    return Fault(name, breaks, tuple(edits), focus, rule)
 
 
 _NO_NODE_NAMED = (
@@ -203,6 +213,52 @@ FAULTS = (
         ("checks.health", "not in ACCEPTED_ALARMS", 'not in {*ACCEPTED_ALARMS, "disk_stalled"}'),
         ("checks.health", "if target.state != Flow.REPLICATE:", 'if target.state not in {Flow.REPLICATE, "probe"}:'),
     ),
+    fault(
+        "override_wipes_the_last_copy",
+        10,
+        "two damaged voters: rejoin-node --discard-old-data",
+        "the hint of `rejoin-node` names an override, with which the only intact copy is deleted",
+        ("checks.member_rules", "if not damaged or any(node in staying for node in intact):", "if True:"),
+        ("checks.member_rules", "source = source_for(observed, target)", "source = observed.leader"),
+    ),
+    fault(
+        "purge_goes_beyond_upto",
+        3,
+        "down with few kept entries: purge-log --upto",
+        "the snapshot of a `purge-log` sets off an automatic purge, which the plan omits",
+        ("actions.purge", "keep_log=status.can_keep_log)", "keep_log=False)"),
+        ("actions.purge", "    if status.can_keep_log:\n", "    if True:\n"),
+    ),
+    fault(
+        "pause_outlasts_the_wipe",
+        4,
+        "small disk for a minute: rejoin-node",
+        "a rebuild gives up while the leader pauses after the node's earlier failures",
+        ("raft_engine.runtime.shipments", "PAUSE_MS: Final = (2000.0, 16_000.0)", "PAUSE_MS: Final = (2000.0, 60_000.0)"),
+        ("raft_engine.runtime.dispatcher", "self.shipments.end_pause(event.peer)", "pass"),
+    ),
+    fault(
+        "discarded_log_is_no_space",
+        6,
+        "halted with a long log: rejoin-node --discard-old-data",
+        "a rebuild is refused for lack of the space that it would free",
+        ("checks.space_rules", "    elif old_bytes is None:\n", "    else:\n"),
+        ("checks.space_rules", "log_bytes = target.log_bytes or 0", "log_bytes = 0"),
+    ),
+    fault(
+        "removal_waits_for_its_node",
+        6,
+        "learner in a transfer: member remove",
+        "a member cannot be removed until it has its snapshot",
+        ("checks.member_rules", "    if target is None:\n", "    if False:\n"),
+    ),
+    fault(
+        "new_member_needs_no_space",
+        3,
+        "small spare: replace-node",
+        "`replace-node` moves a voter to a disk without space for the reserve, and does not warn",
+        ("checks.space_rules", "if source is None or status is None or not status.free_bytes:", "if True:"),
+    ),
 )
 
 
@@ -211,28 +267,22 @@ def put_back(name):
     put_in({one.name: one for one in FAULTS}[name])
 
 
-def hunt(fault, *options):
-    """Return the first rough seed that fails with a fault, and its oracle; None if there is none."""
-    line = [
-        sys.executable,
-        "-m",
-        "tests.operator",
-        "--rough",
-        "--commands",
-        "1000000",
-        "--fault",
-        fault.name,
-        *map(str, options),
-    ]
-    line += [word for name in fault.by.split(", ") for word in ("--focus", name)]
+def hunt(fault):
+    """Return the cell or the first rough seed that fails with a fault, and its oracle; None if there is none."""
+    line = [sys.executable, "-m", "tests.operator", "--fault", fault.name]
+    if fault.is_in_table:
+        line += ["--table", f"^{fault.by}$"]
+    else:
+        line += ["--rough", "--commands", "1000000", "--seeds", str(SEEDS_MAX)]
+        line += [word for name in fault.by.split(", ") for word in ("--focus", name)]
     ended = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, check=False)
-    found = re.search(r"^seed (\d+) fails: ([\w ]+):", ended.stdout, re.MULTILINE)
+    found = re.search(r"^(seed \d+|cell).*? fails: ([\w ]+):", ended.stdout, re.MULTILINE)
     assert found or ended.returncode == 0, ended.stdout + ended.stderr
-    return found and (int(found[1]), found[2])
+    return found and found.groups()
 
 
 if __name__ == "__main__":
     for one in FAULTS:
         if one.name in sys.argv[1:] or not sys.argv[1:]:
-            seed, oracle = hunt(one, "--seeds", SEEDS_MAX) or (f"over {SEEDS_MAX}", "-")
-            print(f"| `{one.name}` | {one.rule} | {one.breaks} | {one.by} | {oracle} | {seed} |", flush=True)
+            place, oracle = hunt(one) or ("not found", "-")
+            print(f"| `{one.name}` | {one.rule} | {one.breaks} | {one.by} | {oracle} | {place} |", flush=True)

@@ -16,12 +16,17 @@ from raft_engine.server.node_config import load_node_config
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.service.served_class import ServedHost
 from raft_engine.storage import early_copy_file
-from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY, DataDir
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from tests.operator.kernel import Loop, Process, kernel, wait_for, wake_all
 from tests.operator.network import network
 
 APPLICATION = "tests.operator.application:Register"
 ELECTION_S = 1.5
+BALLAST = "raftctl/ballast"
+"""A key with a large value, which the ledger ignores."""
+BALLAST_MARK = b"[intact page.]"
+_DAMAGE_MARK = b"[damaged page]"
 _NODE_TOML = """\
 cluster = "{cluster}"
 node_id = {id}
@@ -40,6 +45,7 @@ election_timeout_max_ms = 1500
 reconnect_backoff_min_ms = 200
 busy_poll_us = 0
 snapshot_logs_since_last = 0
+max_in_snapshot_log_to_keep = {kept_entries}
 """
 
 
@@ -54,6 +60,10 @@ class NodeProcess(Process):
         """Since when its log stores nothing."""
         self._writers = []
 
+    def measure_disk(self):
+        size_bytes = self.machine.disk_bytes
+        return super().measure_disk() if size_bytes is None else (size_bytes, max(0, size_bytes - self.machine.used_bytes))
+
     def wait_for_disk(self):
         wait_for(lambda: self.hangs_since is None, self._writers)
 
@@ -67,7 +77,7 @@ class NodeProcess(Process):
 class Machine:
     """`node`: None while no process runs. `is_old`: it ignores the headers that 0.2 does not know."""
 
-    def __init__(self, root, cluster, node_id, *, store, tokens, note, is_old=False, priority=0):
+    def __init__(self, root, cluster, node_id, *, store, tokens, note, kept_entries, is_old=False, priority=0):
         self.note = note
         self.id, self.cluster, self.is_old = node_id, cluster, is_old
         self.application = APPLICATION if store == "application" else None
@@ -84,6 +94,7 @@ class Machine:
                 host=self.host,
                 store="disk" if self.application else store,
                 tokens=f'tokens = "{tokens}"' if tokens else "",
+                kept_entries=kept_entries,
             )
             + (f"leader_priority = {priority}\n" if priority and not is_old else "")
         )
@@ -93,7 +104,9 @@ class Machine:
         self.stopped_by = self.wiped_by = None
         """The command whose request has stopped or wiped its engine last."""
         self.wipes = 0
-        self.stays_on_damage = False
+        self.stays_on_damage = self._was_damaged = False
+        self.disk_bytes = None
+        """The size of its disk, if that is small. The node measures it, but no write fails."""
         self._thread = self._ending = self._loop = None
         self._starting, self._seen = [], ()
 
@@ -159,6 +172,40 @@ class Machine:
         self.wiped_by = None
 
     @property
+    def used_bytes(self):
+        return sum(path.stat().st_size for path in self.data.rglob("*") if path.is_file())
+
+    def leave_free(self, free_bytes):
+        """Give it a small disk."""
+        self.disk_bytes = self.used_bytes + free_bytes
+
+    def _databases(self):
+        return (self.data / STATE_MACHINE_DIRECTORY).glob("*.db")
+
+    def damage_ballast(self):
+        """Alter a page of the ballast in its database, during a restart."""
+        self.stop()
+        (path,) = self._databases()
+        path.write_bytes(path.read_bytes().replace(BALLAST_MARK, _DAMAGE_MARK))
+        self._was_damaged = True
+        assert self.is_damaged
+        self.start()
+
+    @property
+    def is_damaged(self):
+        """Whether its database has an altered page, whatever the node knows of that."""
+        return self._was_damaged and any(_DAMAGE_MARK in path.read_bytes() for path in self._databases())
+
+    @property
+    def has_intact_copy(self):
+        """Whether it holds undamaged data. If its engine does not run, a log is taken as the sign of data."""
+        if self.is_damaged:
+            return False
+        if (metrics := self.metrics) is None:
+            return any((self.data / LOG_DIRECTORY).glob("*"))
+        return metrics.recovery is None and metrics.last_log.index > 0
+
+    @property
     def metrics(self):
         """Those of its engine; None if that does not run."""
         raft = self.node.raft if self.node is not None else None
@@ -185,7 +232,8 @@ class Machine:
         """Return the clients' keys and values in its state machine."""
         if self.application:
             return dict(self.node._host._machine.inner.values)
-        rows = self.node.store.scan(b"", b"", 10_000)[0]
+        prefixes = (b"app/", b"config/") if self.is_damaged else (b"",)  # the ballast cannot be read
+        rows = [row for prefix in prefixes for row in self.node.store.scan(prefix, b"", 10_000)[0]]
         return {key.decode(): value.decode() for key, value, _revision in rows if not key.startswith(b"raftctl/")}
 
     def call(self, work, timeout_s):
@@ -226,4 +274,3 @@ def install():
     version = Node.version
     Node.version = property(lambda node: "0.2.0" if kernel.current.process.machine.is_old else version)
     early_copy_file.RESERVE_BYTES = 0
-    DataDir.free_bytes = lambda _directory: 10**11

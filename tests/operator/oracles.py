@@ -8,7 +8,9 @@ Each oracle has a name, and requires the following:
   parts, such as `--all`, may keep the changes that it has reported as done.
 - not undone: After a rollback, every engine that the run stopped is running with its data.
 - beyond the plan, wrong cluster, unconfirmed: Every change that a node accepts belongs to the command,
-  and the operator gave the confirmation that such a change requires.
+  and the operator gave the confirmation that such a change requires. Once the nodes have settled, their own
+  reactions lie within the plan too: `purges.py` compares the logs with it.
+- last copy: No member is wiped while no other member has intact data, and the last one that has is not removed.
 - lost write: Every acknowledged write is in the cluster and in a new backup, unless the operator
   confirmed a plan that announced the loss.
 - quorum: No command loses the quorum, even briefly, unless a rule was overridden or the plan said so. A
@@ -36,6 +38,7 @@ from tests.operator.command import Command
 from tests.operator.drawing import is_long
 from tests.operator.kernel import kernel
 from tests.operator.promises import ANY, engine_run
+from tests.operator.purges import Purges, due_upto
 from tests.operator.terminal import KILLED, Terminal
 from tests.operator.world import ROLES
 
@@ -59,6 +62,7 @@ _FACETS = {
     "elect": ("leader",),
     "transfer-leader": ("leader",),
     "purge-log": ("purged",),
+    "snapshot": ("purged",),
     "runtime-config": ("flags",),
     "allow-next-revert": ("permission",),
     "start-raft": ("engine", "flags", "leader", "purged"),
@@ -71,6 +75,7 @@ def perform(world, words, *, desk=None, must_succeed=False, **circumstances):
     """Run a command of raftctl to its end, judge it, and return it."""
     command = Command(world, desk or world.desks[0], [str(word) for word in words], **circumstances)
     before = _facets(world) if command.was_calm else None
+    purges = Purges(command)
     journals = _journals(command)
     command.begin().main.join(PATIENCE_S)
     if command.code is None:
@@ -83,7 +88,7 @@ def perform(world, words, *, desk=None, must_succeed=False, **circumstances):
     for run in sorted(_journals(command) - journals):
         if command.name.split()[0] in run:
             world.runs.setdefault(run, command)
-    _judge(world, command, before)
+    _judge(world, command, before, purges)
     _note_ended_runs(world, command.desk)
     if command.code != 0 and (must_succeed or _has_no_excuse(command)):
         world.fail("needless failure", f"{command} exits with {command.code}, although nothing is wrong")
@@ -139,7 +144,7 @@ def _has_no_excuse(command):
     )
 
 
-def _judge(world, command, before):
+def _judge(world, command, before, purges):
     if command.code == 1:
         world.fail("crash", f"{command} exits with 1\n{command.crash or command.err.text}")
         return
@@ -161,6 +166,10 @@ def _judge(world, command, before):
         and not command.has("--fix")
     ):
         command.origin.has_ended = not command.is_dry or command.origin.has_ended
+    if command.has_sent_change and command.is_alone:
+        world.rest()
+    if command.is_alone:
+        purges.judge()
     if before is not None and command.is_undisturbed:
         _judge_state(world, command, before)
 
@@ -244,7 +253,7 @@ def _facets(world):
         found["role", node] = (node in membership.learners, address)
         found["engine", node] = metrics and engine_run(world.machines[node])
         found["flags", node] = metrics and metrics.runtime_flags
-        found["purged", node] = metrics and metrics.purged
+        found["purged", node] = metrics and due_upto(world, metrics)
         found["permission", node] = bool(progress and progress.revert_armed_ms is not None)
     return found
 
@@ -253,6 +262,8 @@ def _judge_state(world, command, before):
     """Compare the state with that before the command, as nothing else has acted."""
     allowed = {(facet, subject) for kind, subject in command.changes for facet in _FACETS.get(kind, ())}
     allowed |= {("leader", ANY) for facet, _ in allowed if facet in {"leader", "flags"}}
+    if command.name == "backup save" and world.store == "application":  # its backup is a new snapshot
+        allowed |= {("purged", node) for node in world.members}
     if command.code == 7 or any(kind == "new-cluster" for kind, _ in command.changes):
         return
     after = _facets(world)

@@ -352,6 +352,8 @@ def _rejoin(world, command):
 
     effects = {f"node {node} is a member, and has recovered": holds(world, node, is_whole)}
     may = {("allow-next-revert", node)}
+    if command.has("--discard-old-data"):
+        may.add(("remove-retired", node))
     keeps_drain = {("drain", node): lambda: _is_drained(world, node)}
     if any(("drain", node) in first.promise.may and not first.has_ended for first in world.runs.values()):
         may.add(("drain", node))

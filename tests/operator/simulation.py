@@ -31,7 +31,10 @@ _CHANGING = [
 
 @dataclass
 class Outcome:
-    """`labels`: the steps and events that were carried out. `kind`: of the violation, if any."""
+    """`labels`: the steps and events that were carried out. `kind`: of the violation, if any.
+
+    `untaken`: the steps of hints that a cell has not followed, each with the choices that lead to it.
+    """
 
     counts: dict
     events: dict
@@ -39,6 +42,7 @@ class Outcome:
     labels: list = field(default_factory=list)
     kind: str = ""
     text: str = ""
+    untaken: dict = field(default_factory=dict)
 
 
 def outcome_of(world, live, labels):
@@ -103,7 +107,7 @@ class Simulation:
         past = rng.choices(_PASTS, k=rng.choice((0, 2, 4)))
         for number, make in enumerate([_writes, *past, *[_purge] * self.copies_first], start=1):
             if self._takes(f"p{number}"):
-                self._rest()
+                world.rest()
                 make(world, self._chance(f"p{number}"), {})
                 raise_violations(world)
         for number in range(1, self.steps + 1):
@@ -137,13 +141,9 @@ class Simulation:
     def _chance(self, label):
         return random.Random(f"{self.seed}/{label}")
 
-    def _rest(self):
-        sleep(0.01)
-        self.world.settle(lambda: not self.world.illness(), 0.2)
-
     def _step(self, label):
         world, rng = self.world, self._chance(label)
-        self._rest()
+        world.rest()
         is_ill = not world.is_calm or world.has_open_run or not world.has_context(world.desks[0])
         self._ill_steps = self._ill_steps + 1 if is_ill else 0
         kind, gives_up = rng.random(), rng.random() < 0.2

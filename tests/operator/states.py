@@ -5,13 +5,17 @@ from __future__ import annotations
 import random
 import shutil
 
+from raft_engine.kv.commands import Condition, encode_put
+from raft_engine.server.node_config import RESERVE_BYTES_MIN
+from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from tests.operator import procedures
 from tests.operator.kernel import sleep
-from tests.operator.machine import ELECTION_S
+from tests.operator.machine import BALLAST, BALLAST_MARK, ELECTION_S
 from tests.operator.network import network
 from tests.operator.oracles import perform
 from tests.operator.procedures import SURE
-from tests.operator.world import KEYS
+from tests.operator.terminal import Terminal
+from tests.operator.world import FEW_ENTRIES, KEYS
 
 
 def _form(world, voters=3):
@@ -44,12 +48,37 @@ def _cut(world, node, others):
     network.cuts |= {frozenset((world.machine(node).host, other.host)) for other in others}
 
 
-def _damage(world, node):
-    async def record(running):
-        running.store.known_damage.record("a page has a wrong checksum")
+def _write_ballast(world, size_bytes):
+    half = random.randbytes(size_bytes // 4).hex()
+    assert world.machine(world.leader().me.node_id).write(BALLAST, half + BALLAST_MARK.decode() + half)
 
-    world.machine(node).call(record, 1.0)
-    assert world.settle(lambda: world.metrics(node).out_of_service)
+
+def _damage(world, *nodes):
+    """Alter a page in the databases of these nodes, and let each node find that."""
+
+    async def read_ballast(running):
+        running.store.get(BALLAST.encode())
+
+    _write_ballast(world, 20_000)
+    _write(world)
+    for node in nodes:
+        world.machine(node).damage_ballast()
+        _let_first_lead(world)
+    for node in nodes:
+        world.machine(node).call(read_ballast, 1.0)
+    sleep(ELECTION_S)
+
+
+def _slow_down_snapshots(world):
+    """Make a transfer from node 1 take longer than the default of `--timeout`."""
+    config = world.machine(1).config
+    config.write_text(f"{config.read_text()}snapshot_send_bytes_per_s = 1024\nsnapshot_max_chunk_size_bytes = 1024\n")
+
+
+def _purge_ballast(world):
+    """From now on, a node that lacks the ballast needs a snapshot."""
+    _write_ballast(world, 40_000)
+    _type(world, "purge-log", "--upto", "snapshot", "--snapshot")
 
 
 def _delete_log(machine):
@@ -115,14 +144,71 @@ def empty(world):
 
 
 def receiving_a_snapshot(world):
-    """The transfer to node 3 takes longer than the default of `--timeout`."""
-    config = world.machine(1).config
-    config.write_text(f"{config.read_text()}snapshot_send_bytes_per_s = 1024\nsnapshot_max_chunk_size_bytes = 1024\n")
+    _slow_down_snapshots(world)
     down(world)
-    assert world.machine(1).write("raftctl/ballast", random.randbytes(20_000).hex())
-    _type(world, "purge-log", "--upto", "snapshot", "--snapshot")
+    _purge_ballast(world)
     world.machine(3).start()
     assert world.settle(lambda: world.leader().replication[3].snapshot_sent_bytes)
+    return 3
+
+
+def learner_in_a_transfer(world):
+    """Node 4 was just added, and knows no membership until its snapshot has arrived."""
+    _slow_down_snapshots(world)
+    _form(world)
+    _purge_ballast(world)
+    Terminal(world.desks[0], ["raftctl", "member", "add", world.spare().url, "--timeout", "2s", *SURE]).begin().wait()
+    assert world.leader().replication[4].snapshot_sent_bytes
+    world.write_contexts(world.members)
+    return 4
+
+
+def down_beside_a_transfer(world):
+    learner_in_a_transfer(world)
+    world.machine(3).stop(kill=True)
+    _until_noticed()
+    return 3
+
+
+def down_with_few_kept_entries(world):
+    """An automatic purge would delete entries that node 3 needs."""
+    world.kept_entries = FEW_ENTRIES
+    down(world)
+    for _ in range(FEW_ENTRIES):
+        _write(world)
+    return 3
+
+
+def down_under_an_old_leader(world):
+    world.kept_entries = FEW_ENTRIES
+    world.machine(1).is_old = True
+    return down_with_few_kept_entries(world)
+
+
+def small_disk(world):
+    """Node 3 has no space for the snapshot that it needs."""
+    world.store = "disk"
+    down(world)
+    _purge_ballast(world)
+    world.machine(3).leave_free(0)
+    world.machine(3).start()
+    _until_noticed()
+    assert any(alarm.code == "snapshot_rejected" for alarm in world.metrics(3).alarms)
+    return 3
+
+
+def small_disk_for_a_minute(world):
+    """The leader's pause between its attempts has grown to a minute, unless it has a lower limit."""
+    small_disk(world)
+    sleep(65)
+    return 3
+
+
+def small_spare(world):
+    """The data fits on the empty node 4, but the reserve does not."""
+    world.store = "disk"
+    _form(world)
+    world.spare().leave_free(RESERVE_BYTES_MIN)
     return 3
 
 
@@ -130,6 +216,36 @@ def damaged(world):
     world.store = "disk"
     _form(world)
     _damage(world, 3)
+    return 3
+
+
+def two_damaged_voters(world):
+    """Only node 3 has intact data."""
+    world.store = "disk"
+    _form(world)
+    _damage(world, 1, 2)
+    return 3
+
+
+def every_copy_damaged(world):
+    world.store = "disk"
+    _form(world)
+    _type(world, "purge-log", "--upto", "snapshot", "--snapshot", "--all")
+    _damage(world, 1, 2, 3)
+    return 3
+
+
+def halted_with_a_long_log(world):
+    """Node 3 stores entries that it cannot apply. Its disk has space for a rebuild only without that log."""
+    damaged(world)
+    needs_ballast = encode_put(BALLAST.encode(), b"", Condition(absent=True))
+    world.machine(1).call_engine(lambda raft: raft.client_write(needs_ballast), 0.5)
+    for _ in range(20):
+        _write_ballast(world, 100_000)
+    _write_ballast(world, 20_000)
+    _until_noticed()
+    assert world.metrics(3).applied < world.metrics(3).committed
+    world.machine(3).leave_free(SPACE_RESERVE_BYTES - 1_000_000)
     return 3
 
 
@@ -204,14 +320,14 @@ def two_troubles(world, *troubles):
         _let_first_lead(world)
         _type(world, "member", "demote", 3)
         _type(world, "member", "promote", 3)
+    if "damaged" in troubles:
+        _damage(world, *(machine.id for machine, trouble in zip(machines, troubles, strict=True) if trouble == "damaged"))
     for machine, trouble in zip(machines, troubles, strict=True):
         if trouble == "down":
             machine.stop(kill=True)
-        elif trouble == "damaged":
-            _damage(world, machine.id)
         elif trouble == "without its log":
             _delete_log(machine)
-        else:
+        elif trouble != "damaged":
             machine.empty()
             if trouble == "older copy":
                 (machine.directory / "copy").rename(machine.data)

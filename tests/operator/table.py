@@ -23,13 +23,28 @@ LINES = {
     "health": "health",
     "doctor": "doctor",
 }
+"""Each state of `TABLE` has a cell for each of these."""
+FURTHER_LINES = {
+    "snapshot of the leader": "trigger snapshot",
+    "purge-log --upto": "trigger purge-log --upto 4 --snapshot --strict",
+    "purge-log of the leader": "trigger purge-log --upto snapshot --snapshot",
+    "rejoin-node --discard-old-data": "rejoin-node {node} --discard-old-data",
+    "replace-node": "replace-node {node} --with URL",
+    "member add": "member add URL --voter",
+    "member demote": "member demote {node}",
+    "member remove": "member remove {node}",
+}
 
 
 class Cell(NamedTuple):
-    """The exit code of a command, and the words with which it must name the obstacle."""
+    """The exit code of a command, and the words with which it must name the obstacle.
+
+    `dead_end`: no command can remove the obstacle, and the hints must end with these words.
+    """
 
     code: int
     words: str = ""
+    dead_end: str = ""
 
 
 DONE = Cell(0)
@@ -58,6 +73,9 @@ _NO_QUORUM = {
     "rejoin-node": Cell(5, "nodes 1 and 2 are missing"),
     **_each(Cell(11, "NO QUORUM"), *_LOOKS),
 }
+
+_NO_SPACE = Cell(5, "enlarge its disk")
+_OTHERS_DAMAGED = Cell(5, "node 1 has damaged data, node 2 has damaged data")
 
 TABLE = {
     "no quorum": _NO_QUORUM,
@@ -137,10 +155,64 @@ TABLE = {
     "two voters": _HEALTHY | {"allow-next-revert": Cell(0, "end the quorum"), "rejoin-node": Cell(0, "writes stop")},
     "mixed versions": _HEALTHY | {"doctor": Cell(0, "different versions")},
     "recovered": _HEALTHY,
+    "two damaged voters": {
+        **_each(Cell(0, "already"), *_ELECTIONS, "elect --yes", "transfer-leader"),
+        **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat"),
+        "allow-next-revert": Cell(5, "node 3 leads"),
+        "rejoin-node": _OTHERS_DAMAGED,
+        **_each(Cell(10, "state_damaged"), *_LOOKS),
+    },
+    "small disk": {
+        **_LEADER_STAYS,
+        **_each(Cell(5, "node 3 is waiting for a snapshot"), *_ELECTIONS, "transfer-leader"),
+        **_each(DONE, "snapshot", "snapshot --all", "heartbeat", "allow-next-revert"),
+        **_each(Cell(7, "purged up to"), "purge-log", "purge-log --all"),
+        "rejoin-node": _NO_SPACE,
+        **_each(Cell(10, "snapshot_rejected"), *_LOOKS),
+    },
+    "halted with a long log": {
+        **_LEADER_STAYS,
+        "elect": Cell(5, "node 3 has damaged data"),
+        **_each(Cell(0, "node 3 has damaged data"), "elect --force", "transfer-leader"),
+        **_each(Cell(5, "halted"), *_ON_ONE),
+        **_each(Cell(10, "halted"), *_ON_ALL),
+        **_each(DONE, "heartbeat", "allow-next-revert"),
+        "rejoin-node": _NO_SPACE,
+        **_each(Cell(10, "state_damaged"), *_LOOKS),
+    },
+    "learner in a transfer": {
+        **_LEADER_STAYS,
+        **_each(Cell(5, "voters are 1, 2 and 3"), *_ELECTIONS, "transfer-leader"),
+        **_each(Cell(5, "node 4 is waiting for a snapshot"), *_ON_ONE),
+        **_each(Cell(10, "waiting for a snapshot"), *_ON_ALL, "health"),
+        **_each(DONE, "heartbeat", "allow-next-revert"),
+        "rejoin-node": Cell(5, "node 4 is still receiving its first snapshot"),
+        "doctor": Cell(0, "receiving a snapshot"),
+    },
+}
+
+_FURTHER = {
+    "receiving a snapshot": _each(DONE, "member demote", "member remove", "replace-node"),
+    "two damaged voters": {
+        **_each(_OTHERS_DAMAGED, "rejoin-node --discard-old-data", "replace-node"),
+        **_each(Cell(5, "nodes 1 and 2 have no intact data"), "member demote", "member remove"),
+    },
+    "every copy damaged": {
+        "rejoin-node": _OTHERS_DAMAGED._replace(dead_end="every-copy-is-damaged"),
+        "doctor": Cell(10, "state_damaged", dead_end="every-copy-is-damaged"),
+    },
+    "small disk": {"rejoin-node --discard-old-data": _NO_SPACE, **_each(DONE, "replace-node", "member remove")},
+    "small disk for a minute": {"rejoin-node": _NO_SPACE},
+    "small spare": _each(Cell(0, "space"), "replace-node", "member add"),
+    "halted with a long log": _each(DONE, "rejoin-node --discard-old-data"),
+    "learner in a transfer": _each(DONE, "member remove"),
+    "down beside a transfer": _each(DONE, "member remove", "member demote", "replace-node"),
+    "down with few kept entries": _each(DONE, "purge-log --upto", "purge-log of the leader", "snapshot of the leader"),
+    "down under an old leader": {"purge-log --upto": Cell(0, "node 3 may then need a snapshot")},
 }
 
 _TROUBLES = ("down", "empty", "older copy", "damaged", "without its log")
 PAIRS = {" and ".join(pair): {"doctor": Cell(10)} for pair in combinations_with_replacement(_TROUBLES, 2)}
 """Two of five voters are in trouble at once. Neither repair may wait for the other."""
 
-CELLS = TABLE | PAIRS
+CELLS = {state: TABLE.get(state, {}) | _FURTHER.get(state, {}) for state in TABLE | _FURTHER} | PAIRS

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 from raft_engine.commands import program as engine_program
 from raftctl import signals
+from raftctl.actions import perform
 from raftctl.cli import program
 from raftctl.cli.app import whole_tree
 from raftctl.runbook import lock
@@ -50,6 +51,7 @@ class Terminal(Process):
     Attributes:
         code: Its exit code, `KILLED`, or None while it runs.
         crash: Its traceback, if it ended with one.
+        plan: The sentences of the plans of its actions. With `--yes`, it does not print them.
     """
 
     has_terminal = True
@@ -60,6 +62,7 @@ class Terminal(Process):
         self.desk, self.words, self.host, self.hostname = desk, words, desk.host, desk.name
         self.out, self.err = _Output(is_terminal=False), _Output(is_terminal=is_interactive)
         self.code = self.crash = self.main = None
+        self.plan = []
         self.handlers = {signal.SIGINT: signal.default_int_handler}
         self.blocked, self._is_interrupt_pending = set(), False
         self._streams = (self, self.out, self.err)
@@ -164,7 +167,16 @@ class _Signals:
 TREE = whole_tree()
 
 
+def _recording(approve):
+    def record_and_approve(session, *plans):
+        kernel.current.process.plan += [str(step) for plan in plans for step in plan.sentences]
+        return approve(session, *plans)
+
+    return record_and_approve
+
+
 def install():
+    perform.approve = _recording(perform.approve)
     signals.signal = _Signals()
     program.root = lambda: TREE
     source_check.PREPARED_FROM_BYTES = 0  # so that a rebuild copies first, although there is little data

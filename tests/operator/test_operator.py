@@ -11,7 +11,7 @@ import pytest
 
 from raftctl.command_table import COMMANDS
 from tests.operator.drawing import DRAWS, IN_PROCEDURES, NOT_SIMULATED
-from tests.operator.known_faults import FAULTS
+from tests.operator.known_faults import FAULTS, hunt
 from tests.operator.table import LINES, TABLE
 from tests.simulation.mutants import fits
 
@@ -39,11 +39,12 @@ def test_every_trigger_has_a_cell_for_every_state():
     "pattern",
     [
         pytest.param(
-            "(no quorum|empty|a snapshot): (elect --force|purge-log --all)|preferred: elect --yes",
+            "(no quorum|empty|a snapshot): (elect --force|purge-log --all)|preferred: elect --yes"
+            "|two damaged voters: rejoin-node$|few kept entries: purge-log --upto",
             id="some",
             marks=pytest.mark.slow,
         ),
-        pytest.param("", id="all", marks=pytest.mark.full),
+        *(pytest.param(f"^[{part}]", id=part, marks=pytest.mark.full) for part in ("a-d", "e-k", "l-q", "r-s", "t-z")),
     ],
 )
 def test_cells_of_the_table_hold(pattern):
@@ -97,6 +98,12 @@ def test_failure_prints_seed_and_shortest_sequence():
     ended = simulate("--seed", 1, "--fault", "dry_run_acts", "--rough", "--focus", "snapshot", "--shorten")
     assert ended.returncode == 1
     assert re.search(r"again: python -m tests.operator --seed 1 --only (p\d+,)?\d+ ", ended.stdout)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("fault", [one for one in FAULTS if one.is_in_table], ids=lambda fault: fault.name)
+def test_cell_finds_its_known_fault(fault):
+    assert hunt(fault)
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)

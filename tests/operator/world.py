@@ -23,6 +23,9 @@ _HEARD_MS = 500
 """More than the interval of heartbeats, less than an election timeout."""
 NOTICED_S = STALL_TIMEOUT_MS / 1000 + 0.5
 """The time within which a leader must notice that an entry waits."""
+FEW_ENTRIES = 3
+_ALL_ENTRIES = 1000
+"""The default of `max_in_snapshot_log_to_keep`, which no simulated log reaches."""
 ROLES = ("admin", "operate", "read", "monitor")
 
 
@@ -70,10 +73,14 @@ class Ledger:
             pairs[:] = [(value, command) for value, command in pairs if command is not None and command.code is None]
 
 
-def _draw_priorities(rng):
-    """Give the nodes of every third world priorities. No number is taken from `rng`, so a seed's other draws stay."""
+def _draw_settings(rng):
+    """Return the priorities of the nodes, and how many entries their automatic purges keep.
+
+    No number is taken from `rng`, so a seed's other draws stay.
+    """
     own = random.Random(repr(rng.getstate()))
-    return {node: own.choice((0, 0, 1, 2)) for node in NODE_IDS} if own.random() < 1 / 3 else {}
+    priorities = {node: own.choice((0, 0, 1, 2)) for node in NODE_IDS} if own.random() < 1 / 3 else {}
+    return priorities, own.choice((FEW_ENTRIES, _ALL_ENTRIES))
 
 
 class World:
@@ -92,7 +99,7 @@ class World:
         """Of the commands through a balancer, those that reach nothing else."""
         self.old_share = rng.choice([0.0, 0.0, 0.0, 0.5, 1.0])
         self._old = {node for node in NODE_IDS if rng.random() < self.old_share}
-        self.priorities = _draw_priorities(rng)
+        self.priorities, self.kept_entries = _draw_settings(rng)
         self.desks = [Desk(root, "laptop", "127.5.0.1"), Desk(root, "runner", "127.5.0.2")]
         self.machines, self.foreign = {}, None
         self.cluster_id, self._stored = "", StoredMembership()
@@ -128,7 +135,7 @@ class World:
         """Undo the draws: nodes of this version keep their keys in memory, need no token, and are all in the context."""
         self.store, self.way, self.has_tokens = "memory", "all", False
         self._old.clear()
-        self.priorities = {}
+        self.priorities, self.kept_entries = {}, _ALL_ENTRIES
 
     def new_name(self, stem):
         return f"{stem}{next(self.numbers)}"
@@ -142,7 +149,7 @@ class World:
 
     def make_machine(self, cluster, node):
         tokens = self.tokens if self.has_tokens else None
-        traits = {"is_old": node in self._old, "priority": self.priorities.get(node, 0)}
+        traits = {"is_old": node in self._old, "priority": self.priorities.get(node, 0), "kept_entries": self.kept_entries}
         return Machine(self.root, cluster, node, store=self.store, tokens=tokens, note=self.note, **traits)
 
     def spare(self):
@@ -190,6 +197,12 @@ class World:
         """Whether a run may hold the lock of the cluster."""
         leader = self.leader()
         return leader is None or self.machines[leader.me.node_id].node.store.get(b"raftctl/lock") is not None
+
+    @property
+    def is_sending_snapshot(self):
+        leader = self.leader()
+        targets = leader.replication.values() if leader is not None else ()
+        return any(one.state is ReplicationState.SNAPSHOT and one.snapshot_sent_bytes for one in targets)
 
     def let_lock_expire(self):
         """Move all wall clocks on, which costs less than waiting; return whether there is a lock."""
@@ -253,6 +266,10 @@ class World:
         metrics = self.metrics(node)
         return metrics is not None and metrics.state is ServerState.LEADER
 
+    def intact_copies(self):
+        """Return the members that hold undamaged data."""
+        return {node for node in self.members if self.machine(node).has_intact_copy}
+
     def illness(self):
         """Return why the cluster is not healthy and at rest; "" if it is."""
         engines = self.engines()
@@ -307,6 +324,11 @@ class World:
             sleep(pause_s)
             pause_s = min(2 * pause_s, 0.4)
         return True
+
+    def rest(self):
+        """Let the nodes finish what they do by themselves after a change."""
+        sleep(0.01)
+        self.settle(lambda: not self.illness(), 0.2)
 
     # -- clients -----------------------------------------------------------------------------------
 
