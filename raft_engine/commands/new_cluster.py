@@ -269,5 +269,5 @@ def _join_and_advise(site: Site, cluster_id: str, members: Membership | None) ->
     elif node_id in members.nodes:
         say(f"start it, then: raftctl rejoin-node {node_id}")
     else:
-        say(f"start it, then: {add}; or repeat raftctl recover finish")
+        say(f"start it, then: {add}; in a recovery, you may repeat raftctl recover finish instead")
     return _Replaced(old_data_name)

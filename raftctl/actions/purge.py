@@ -287,7 +287,8 @@ def _shortfall(extent: Extent) -> str:
     """Return a remark if the purge ends before the index that the operator named."""
     if extent.typed_upto is None or extent.typed_upto <= extent.reachable_upto:
         return ""
-    return f" (you asked for {extent.typed_upto}, but the snapshot ends at {extent.covered})"
+    limit = f"the snapshot ends at {extent.covered}" if extent.covered else "there is no snapshot"
+    return f" (you asked for {extent.typed_upto}, but {limit})"
 
 
 def _how_to_purge_more(extent: Extent) -> list[str]:

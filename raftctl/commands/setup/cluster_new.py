@@ -237,6 +237,8 @@ def _check_is_new(session: Session, name: str) -> None:
     """Refuse to replace a context, and warn if another context has a cluster of this name."""
     contexts = read_config().contexts
     further = "to add a machine to that cluster, name its context with -c"
+    if session.settings.flags.context:
+        further = "to add a machine, name the cluster's certs/ with --dir; without one, start the node yourself (docs/raft-engine.md)"
     if name in contexts:
         hint = Advice(Advice(further), "to begin again", Command("context remove", name))
         raise CtlError("refused", f"context {name} already exists; nothing was written", hint=hint)

@@ -297,6 +297,13 @@ def test_a_second_cluster_of_a_known_name_is_a_warning(raftctl, here):
     assert mentions(raftctl(NEW).err, "warning", "context demo", "orders")
 
 
+def test_a_context_without_a_directory_is_not_advised_again(raftctl, here):
+    assert "with -c" in raftctl("cluster new demo 10.0.0.4", code=5).err
+    hint = raftctl("cluster new demo 10.0.0.4 -c demo", code=5).err
+    assert "with -c" not in hint
+    assert "--dir" in hint
+
+
 def test_a_moved_machine_gets_its_address_in_both_files(raftctl, here):
     raftctl(NEW)
     steps = raftctl("cert node 3=10.0.1.3 --renew").err
