@@ -145,8 +145,8 @@ def test_a_mistyped_limit_of_a_purge_names_the_valid_word(cluster, raftctl):
 
 
 def test_digits_may_be_grouped_by_underscores(cluster, raftctl):
-    raftctl("purge-log --yes --upto 4_0")
-    assert 40 == cluster.mutations[0][3]["upto"]
+    result = raftctl("purge-log --yes --upto 1_000 -o json").data
+    assert 1000 == result["requested"]["upto"]
 
 
 def test_an_option_without_its_value_points_to_the_help_of_its_command(raftctl):
