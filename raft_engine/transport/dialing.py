@@ -2,7 +2,7 @@
 
 A lost connection is reported at once, so that a dead leader is noticed before any timeout. The
 delay before the next attempt doubles after each failure. If another node, cluster or incarnation
-answers at the address, the longest delay applies.
+answers at the address, the longest delay applies. The delay ends when the peer connects to this node.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.system.tasks import settle
+from raft_engine.common.system.tasks import settle, wait_set
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import FRAME_BYTES_MAX, FrameWriter
 from raft_engine.transport.connecting import DistrustError, NoTlsError, connect, locate
@@ -116,6 +116,8 @@ class Link:
         """Set while messages can be sent."""
         self.boot: Boot | None = None
         """The boot that the peer's process reported last, or None if it reports none."""
+        self.peer_is_up = asyncio.Event()
+        """Set when the peer connects to this node. That ends the delay before the next attempt."""
         self._dialed: dict[Connection, _Dialed] = {}
         """The connections that are not closed yet. Besides the current connection, there may be its
         successor or its predecessor.
@@ -144,9 +146,11 @@ class Link:
                 self._log.failed(reason, self._attempt.ips)
             if self._attempt.was_established:
                 delay_ms = self.backoff.min_ms
+                self.peer_is_up.clear()  # otherwise two nodes whose connections keep breaking would dial without a pause
             elif self._attempt.needs_longest_delay:
                 delay_ms = self.backoff.max_ms
-            await asyncio.sleep(delay_ms * random.SystemRandom().uniform(0.5, 1.0) / 1000)
+            await wait_set(self.peer_is_up, delay_ms * random.SystemRandom().uniform(0.5, 1.0) / 1000)
+            self.peer_is_up.clear()
             delay_ms = min(delay_ms * 2, self.backoff.max_ms)
 
     async def _stay_connected(self) -> str:

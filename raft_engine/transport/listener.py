@@ -92,7 +92,7 @@ class Listener:
     reporter: Reporter
     warnings: LogOnce
     queue_bytes_max: int
-    on_hello: HelloWatcher | None
+    on_hello: HelloWatcher
     address_of: Callable[[PeerId], str | None]
     knows_members: Callable[[], bool]
     succession: Succession
@@ -320,8 +320,7 @@ class Listener:
         if hello.boots and not hello.is_unconfirmed:
             # The peer participates. If it runs on a copied directory, the original is stale from here on.
             self.identity.boots.takes_part(peer, hello.boots[0])
-        if self.on_hello is not None:
-            self.on_hello(peer, hello.cluster_id)
+        self.on_hello(peer, hello.cluster_id)
         self.succession.accepted(hello)
         self._close_predecessor(connection, hello, peer)
         self._by_peer[peer] = (connection, FrameWriter(me, peer))

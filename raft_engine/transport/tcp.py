@@ -98,6 +98,7 @@ class TcpTransport:
         self._identity = Identity(
             cluster, get_cluster_id, me, boots or Boots(), self._succession.replaces, tls or NodeTls(), kind
         )
+        self._on_hello = on_hello
         self._moved = moved or {}
         self._backoff = Backoff(backoff_min_ms, backoff_max_ms)
         self._queue_bytes_max = queue_bytes_max
@@ -109,7 +110,7 @@ class TcpTransport:
             reporter=self._reporter,
             warnings=self._log,
             queue_bytes_max=queue_bytes_max,
-            on_hello=on_hello,
+            on_hello=self._on_peer_admitted,
             address_of=self._address_of,
             knows_members=self._knows_members,
             succession=self._succession,
@@ -202,6 +203,14 @@ class TcpTransport:
             return None
         link, _task = self._links[peer]
         return link.address
+
+    def _on_peer_admitted(self, peer: PeerId, cluster_id: str) -> None:
+        """Dial back at once. A follower that hears its leader looks healthy, but cannot ask for votes without its own link."""
+        if peer in self._links:
+            link, _task = self._links[peer]
+            link.peer_is_up.set()
+        if self._on_hello is not None:
+            self._on_hello(peer, cluster_id)
 
     def _on_boot_learned(self, peer: PeerId, boot: Boot) -> None:
         """Close the connections of an earlier boot of the peer, because the messages of that boot

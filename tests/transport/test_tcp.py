@@ -180,6 +180,17 @@ async def test_a_node_that_comes_back_is_reached_again(pair, start):
     assert (ALICE, request(1)) == await bob_events.messages.get()
 
 
+async def test_a_peer_that_connects_is_dialed_without_the_rest_of_the_backoff(start):
+    hour_ms = 3_600_000
+    alice, events = await start(ALICE, backoff_min_ms=hour_ms, backoff_max_ms=hour_ms)
+    stopped, _ = await start(BOB)
+    await stopped.close()
+    alice.set_peers({BOB: address(stopped.listening_on)})
+    assert BOB == (await events.losses.get())[0]
+    await connect(await start(BOB, stopped.listening_on), ALICE, alice.listening_on)
+    assert BOB == await events.connections.get()
+
+
 async def test_a_node_with_another_incarnation_is_reported_and_gets_nothing(pair, start):
     alice, events, bob, _ = pair
     await bob.close()
