@@ -25,12 +25,18 @@ STARTED_WITHIN_S: Final = 30.0
 TRANSIENT_S: Final = 3.0
 """How long it may take until every node knows of a change."""
 _TOO_LITTLE_S: Final = 0.01
-"""Less time than this is too little for any request, even to a node on the same machine."""
+"""Less time than this is not worth another pause and another try."""
+_LAST_ATTEMPT_S: Final = 0.25
 _TO_ANSWER_S: Final = 5.0
 """The default time limit of one request."""
 _USUAL_MEANING: Final = "Give up after this time"
 _MEANING_ATTRIBUTE: Final = "raftctl_takes"
 """The attribute in which `timeout_means` marks the function of a command."""
+
+
+def last_attempt_s(timeout_s: float) -> float:
+    """Return the time that is kept for the last attempt. With less, a clear refusal would turn into an unknown outcome."""
+    return min(_LAST_ATTEMPT_S, timeout_s / 10)
 
 
 class Deadline:
@@ -42,9 +48,11 @@ class Deadline:
     Args:
         seconds: The time from now. With 0 there is no deadline, and everything is tried once.
         is_default: The operator did not choose the time, so it may be extended.
+        limits_replies: The reply to the last try must arrive before the deadline too, so `again` keeps time for it.
     """
 
-    def __init__(self, seconds: float, *, is_default: bool = False) -> None:
+    def __init__(self, seconds: float, *, is_default: bool = False, limits_replies: bool = False) -> None:
+        self._limits_replies = limits_replies
         self._ends_at = math.inf
         self.begin(seconds)
         self.is_default = is_default
@@ -87,10 +95,10 @@ class Deadline:
 
     def again(self, every_s: float = 0.1) -> bool:
         """Wait a moment; return whether there is time for another try."""
-        left_s = self.left_s
-        if not self._has_limit or left_s <= _TOO_LITTLE_S:
+        spare_s = self.left_s - (last_attempt_s(self.seconds) if self._limits_replies else 0.0)
+        if not self._has_limit or spare_s <= _TOO_LITTLE_S:
             return False
-        time.sleep(min(every_s, left_s / 2))
+        time.sleep(min(every_s, spare_s))
         return True
 
     def within(self, most_s: float) -> Deadline:

@@ -168,7 +168,7 @@ class Session:
         """The deadline of all requests. The clock starts with the first request."""
         if self.timeout_meaning.seconds is None:
             return Deadline(0.0)  # no limit, as `--timeout` has no effect on this command
-        return Deadline(self.timeout_s, is_default=not self.has_timeout)
+        return Deadline(self.timeout_s, is_default=not self.has_timeout, limits_replies=True)
 
     @functools.cached_property
     def client(self) -> ClusterClient:

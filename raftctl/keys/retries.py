@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from raftctl.advice import Advice, Command
 from raftctl.client.http import NoTimeLeftError, no_node_answers
+from raftctl.deadline import last_attempt_s
 from raftctl.error_codes import Trait
 from raftctl.errors import CtlError
 
@@ -18,7 +19,6 @@ ROUNDS_WITH_GAP: Final = 5
 """How often the endpoints are asked for a history that some lack. A balancer needs several tries to reach each node."""
 _FIRST_PAUSE_S: Final = 0.05
 _PAUSE_MAX_S: Final = 0.5
-_LAST_ATTEMPT_S: Final = 0.25
 _GROWTH: Final = (1, 1, 2, 2, 4)
 """The factor of an attempt's time after each number of timeouts. If several attempts time out, the link may be slow."""
 _NODE_SHARE: Final = 0.8
@@ -133,8 +133,8 @@ class Retries:
 
     @property
     def last_attempt_s(self) -> float:
-        """The time that is kept for the last attempt. With less, a clear refusal would turn into an unknown outcome."""
-        return min(_LAST_ATTEMPT_S, self._call.timeout_s / 10) + self.network_s
+        """The time that is kept for the last attempt, which is longer on a slow link."""
+        return last_attempt_s(self._call.timeout_s) + self.network_s
 
     def check_time(self, now: float) -> None:
         """Send nothing if most of the time for the last attempt is gone, as after a slow probe or a pause of the process."""

@@ -163,6 +163,18 @@ def test_the_answer_of_the_cluster_is_reported_though_a_later_attempt_timed_out(
     assert (error["code"], mentions(error["message"], "no node leads", "3 s (--timeout)")) == ("no_leader", True)
 
 
+@pytest.mark.parametrize("ms", range(2000, 2500, 100))
+def test_a_refused_change_is_not_repeated_without_time_for_the_reply(cluster, raftctl, clock, tmp_path, ms):
+    def from_afar(request):
+        if timeout_of(request) < 0.04:
+            cluster.never(request)
+        clock.sleep(0.04)
+        return problem(503, "no_quorum", "no quorum answers")
+
+    cluster.answers("/v1/backup-stream", *[from_afar] * 100)
+    assert "no_quorum" == raftctl(f"backup save {tmp_path}/b.raftbackup --timeout {ms}ms -o json", code=11).error["code"]
+
+
 @pytest.mark.slow
 def test_an_effect_that_is_not_observed_in_time_is_reported_with_the_last_state(cluster, raftctl, clock, hanging):
     hanging.add(3)
@@ -421,6 +433,12 @@ def test_a_person_may_think_as_long_as_they_like(clock):
     with mine.paused():
         clock.sleep(60.0)
     assert 5.0 == mine.left_s
+
+
+def test_a_wait_uses_its_whole_time(clock):
+    wait = Deadline(1.0)
+    assert [True, True, False] == [wait.again(0.6) for _ in range(3)]
+    assert BEGUN + 1.0 == pytest.approx(clock.now)
 
 
 def test_without_a_time_there_is_no_deadline_and_no_second_try(clock):

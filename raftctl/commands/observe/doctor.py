@@ -58,8 +58,8 @@ from raftctl.text import counted, printable
 from raftctl.views import cluster
 from raftctl.views.etcd_vitals import vitals_view
 
-_POLL_AGAIN_S = 0.5
-"""The two polls are half of this time apart, so that repeated elections become visible."""
+_POLL_AGAIN_S = 0.25
+"""The two polls are this time apart, so that repeated elections become visible."""
 _SECOND_POLL_NEEDS_S = 0.75
 """A second poll is made only if more time than this is left, for the pause and the poll together."""
 
@@ -369,7 +369,7 @@ def _has_expiring_keys(session: Session, observed: Observation) -> bool:
 def _second_poll(session: Session) -> Observation | None:
     """Return a second poll of all nodes, None if there was no time for it."""
     if session.deadline.left_s > _SECOND_POLL_NEEDS_S:
-        Deadline(_POLL_AGAIN_S).again(every_s=_POLL_AGAIN_S)  # `again` sleeps for half of the time that is left
+        Deadline(_POLL_AGAIN_S).again(every_s=_POLL_AGAIN_S)
         observed = session.client.observe()
         if not any(node.is_unknown for node in observed.nodes):
             return observed
