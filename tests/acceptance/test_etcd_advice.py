@@ -129,6 +129,17 @@ def test_the_advice_leads_to_a_cluster_that_takes_writes(tmp_path: Path, name: s
         assert INTACT.decode() in cluster.etcdctl("get", "kept").stdout
 
 
+def test_the_members_that_agree_are_not_removed_in_favour_of_one_that_differs(tmp_path: Path):
+    with EtcdCluster(tmp_path, options=OPTIONS) as cluster:
+        form(cluster)
+        cluster.raise_alarm(cluster.ids()[3])
+        assert "intact-copy" not in cluster.raftctl("member", "remove", "1", "2", "--dry-run").stderr
+        damage(cluster, 3)
+        before = cluster.ids()
+        result = cluster.raftctl("member", "remove", "1", "2", *YES)
+        assert (result.returncode, "intact-copy" in result.stderr, cluster.ids()) == (5, True, before), result
+
+
 def test_a_resumed_rebuild_compares_its_source_again(tmp_path: Path):
     with EtcdCluster(tmp_path, options=OPTIONS) as cluster:
         form(cluster)
