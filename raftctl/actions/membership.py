@@ -28,6 +28,7 @@ from raftctl.checks.space_rules import space_for_fewer_voters, space_on_new_memb
 from raftctl.checks.trigger_rules import check_member, for_lagging, has_leader
 from raftctl.client.links import with_links_for_handover
 from raftctl.client.progress import await_last_entry
+from raftctl.cluster.headway import Headway
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import ActionReply, Address, DigestReply, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -58,6 +59,7 @@ def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_
 def add(session: Session, observed: Observation, node: int, address: Address) -> Action:
     """Add a learner. A learner causes replication traffic, but changes no quorum."""
     membership = observed.membership
+    headway = Headway()
     effect = f"node {node} ({address.raft}) receives all data and does not vote"
     action = _change(
         session,
@@ -68,7 +70,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         voters=membership.voters,
         rules=[_not_a_member(observed, node, address), space_to_join(session, observed, node, address)],
         send=lambda expect: session.engine.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
-        is_done=lambda after: node in after.membership.members and not after.why_behind(node, LAG_MAX),
+        is_done=lambda after: _has_joined(after, node),
         done=f"node {node} is a member and has caught up",
         further_steps=[Advice(effect, "to make it a voter afterwards", Command("member promote", node))],
     )
@@ -76,8 +78,14 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         action,
         catches_up=node,
         has_work=node not in membership.members,
-        works=lambda after: _receives_snapshot(after, node),  # a snapshot may outlast the default of --timeout
+        # A snapshot or a long log may outlast the default of --timeout.
+        works=lambda after: headway.note(after, node) or _receives_snapshot(after, node),
     )
+
+
+def _has_joined(observed: Observation, node: int) -> bool:
+    is_member = node in observed.membership.members
+    return is_member and not observed.why_behind(node, LAG_MAX) and not observed.lacks_membership(node)
 
 
 def space_to_join(session: Session, observed: Observation, node: int, address: Address) -> Finding:

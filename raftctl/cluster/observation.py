@@ -607,6 +607,14 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         replication = self.replication(node_id)
         return replication is not None and replication.state == Flow.REPLICATE and replication.lag <= lag_max
 
+    def lacks_membership(self, node_id: int) -> bool:
+        """Return whether a follower has yet to store the newest membership.
+
+        A new member then lacks older entries too. Its lag does not show that, because a few entries can hold much data.
+        """
+        replication = self.replication(node_id)
+        return replication is not None and index_of(replication.matching) < index_of(self.membership.log_id)
+
     def is_prompt(self, node_id: int) -> bool:
         """Return whether a follower answers the leader and stores its entries without delay."""
         leader = self.leader

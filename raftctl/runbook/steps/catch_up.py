@@ -185,7 +185,7 @@ def wait_for_learner(run: Run, node: int, limit: Limit) -> str:
     with run.output.progress() as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[node])
-            if observed.has_caught_up(node, LAG_SMALL):
+            if observed.has_caught_up(node, LAG_SMALL) and not observed.lacks_membership(node):
                 break
             watch.note(observed, node)
             show_catch_up(bar, observed, node)

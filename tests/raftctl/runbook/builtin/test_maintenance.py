@@ -270,6 +270,26 @@ def test_a_new_node_that_does_not_catch_up_is_taken_out_again(cluster, raftctl, 
     assert ([1, 2, 3], []) == (cluster.voters, cluster.learners)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("line", [REPLACE, f"member add {NEW} --yes"])
+def test_a_new_node_that_lacks_a_few_large_entries_has_not_caught_up(cluster, raftctl, clock, line):
+    def add(_request):
+        cluster._membership_learners(1, {"id": 4})
+        cluster.nodes[1]["membership"]["log_id"] = log_id(100)
+        return cluster.accepted(1, "add_learner")
+
+    def store_an_entry_a_second(_request):
+        if cluster.learners and stored[-1] < 100:
+            stored.append(min(100, int(clock.now - begun)))
+            cluster.target(4).update(matching=log_id(stored[-1]), lag=100 - stored[-1])
+
+    begun, stored = clock.now, [0]
+    cluster.answers("/v1/membership/learners", add)
+    cluster.hooks.append(store_an_entry_a_second)
+    raftctl(line)
+    assert stored[-1] == 100
+
+
 def test_an_address_of_another_member_is_refused(cluster, raftctl):
     line = "replace-node 3 --with 4=127.0.0.1:9202,http://127.0.0.1:9104 --yes --confirm demo -o json"
     assert ["new-address"] == raftctl(line, code=5).error["rule_ids"]
