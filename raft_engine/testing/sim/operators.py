@@ -201,7 +201,9 @@ class Operators:
             self.ask(leader, lambda ticket: MembershipChangeRequested(ticket, 3000.0, voters=voters, retain=retain))
 
         def on_learners_added(outcome: Outcome) -> None:
-            if isinstance(outcome, TriggerOutcome) and outcome.observed:
+            # A disk may have been damaged meanwhile, and fewer than three voters cannot repair one of theirs.
+            can_survive = len(voters) >= 3 or all(_is_healthy(simulation.nodes[node_id]) for node_id in voters)
+            if isinstance(outcome, TriggerOutcome) and outcome.observed and can_survive:
                 set_voters()
 
         if learners:
