@@ -108,6 +108,10 @@ def _authorities_to_check(authorities: Sequence[Certificate], in_use: Collection
     return by_expiry[-1:]
 
 
+class DistrustError(CtlError):
+    """An endpoint is unreachable because the client does not accept its certificate."""
+
+
 def explained(
     error: NotSentError | NoReplyError, url: str, files: Tls, loaded: Credentials | None = None
 ) -> CtlError | None:
@@ -139,7 +143,8 @@ def explained(
     if why.reason == "other" and isinstance(error, NoReplyError):
         return None  # the request may have arrived, which the code `unreachable` would deny
     renewal = NO_ADVICE if node_certificate is None else _renewal(why, node_certificate, host, files)
-    return CtlError("unreachable", why.detail, hint=renewal or why.hint)
+    kind = DistrustError if isinstance(cause, ssl.SSLCertVerificationError) else CtlError
+    return kind("unreachable", why.detail, hint=renewal or why.hint)
 
 
 def _renewal(why: Explanation, certificate: Certificate, host: str, files: Tls) -> Advice:

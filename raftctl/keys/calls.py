@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from http import HTTPStatus
@@ -30,13 +29,13 @@ from raftctl.client.http_types import NO_TLS_FILES, Reply
 from raftctl.client.key_protocol import duration, escaped
 from raftctl.client.replies import code_of, failure, require_endpoint, require_explanation, status_in
 from raftctl.client.tls import explained
-from raftctl.client.transport import Attempt, NoReplyError, NotSentError, cause_of
+from raftctl.client.transport import Attempt, NoReplyError, NotSentError
 from raftctl.cluster.models import NodeStatus
 from raftctl.errors import CtlError, ExitCode, or_error
 from raftctl.keys.driver import Driver
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.retries import Call as Call  # noqa: PLC0414 (callers find it here)
-from raftctl.keys.retries import DistrustError, Position, Retries, TooLateError, is_worth_repeating
+from raftctl.keys.retries import Position, Retries, TooLateError, is_worth_repeating
 
 T = TypeVar("T")
 
@@ -230,8 +229,6 @@ class Caller:
                 line.outcome = f"{reply.status} in"
         except (NotSentError, NoReplyError) as error:
             of_tls = explained(error, url, NO_TLS_FILES, tls.credentials) if tls else None
-            if of_tls and isinstance(cause_of(error), ssl.SSLCertVerificationError):
-                of_tls = DistrustError(of_tls.code, of_tls.message, hint=of_tls.hint)
             was_change_sent = method != "GET" and isinstance(error, NoReplyError)
             raise of_tls or missing_reply(error, method, url + path if was_change_sent else url) from error
         return reply

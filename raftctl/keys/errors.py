@@ -19,8 +19,9 @@ from raft_engine.errors import (
     TransportError,
 )
 from raft_engine.types.outcomes import Refusal, RefusalCode
+from raftctl.client.tls import DistrustError
 from raftctl.errors import CtlError, ExitCode
-from raftctl.keys.retries import DistrustError, is_other_server, is_worth_repeating
+from raftctl.keys.retries import is_other_server, is_worth_repeating
 
 
 class Unavailable(ForwardToLeader):

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from raftctl.advice import Advice, Command
 from raftctl.client.http import NoTimeLeftError, no_node_answers
+from raftctl.client.tls import DistrustError
 from raftctl.deadline import last_attempt_s
 from raftctl.error_codes import Trait
 from raftctl.errors import CtlError
@@ -89,10 +90,6 @@ class Call:
     @property
     def may_be_written(self) -> bool:
         return self.undecided > 0
-
-
-class DistrustError(CtlError):
-    """An endpoint is unreachable because the client does not accept its certificate."""
 
 
 class TooLateError(Exception):

@@ -9,6 +9,7 @@ from itertools import groupby
 
 from raftctl.actions.keys.key_requests import store_of
 from raftctl.advice import Advice, Command
+from raftctl.client.tls import DistrustError
 from raftctl.cluster.models import KeyChange
 from raftctl.error_codes import Trait
 from raftctl.errors import CtlError
@@ -78,7 +79,7 @@ class KeyWatch:
                 message = f"no node has the changes after revision {self._cursor.revision}"
                 hint = Advice("to start over", self._again)
                 raise CtlError("changes_unavailable", message, reasons=reasons, hint=hint) from error
-            if error.meaning.is_lasting or is_other_server(error):
+            if error.meaning.is_lasting or is_other_server(error) or isinstance(error, DistrustError):
                 raise
             message = "no node can report changes"
             if timeout_s := self._store.timeout_s:

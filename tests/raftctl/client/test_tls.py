@@ -156,6 +156,15 @@ def test_a_node_of_an_unknown_authority(raftctl, authority, stranger, node):
     assert str(stranger.file) in hint
 
 
+@pytest.mark.parametrize("line", ["kv get a", "kv put a b", "kv watch a"])
+def test_commands_for_keys_do_not_retry_with_the_wrong_authority(raftctl, authority, stranger, node, clock, line):
+    begun = clock.now
+    with node.serving(authority.node(1), authority.file, ssl.CERT_NONE) as url:
+        endpoints = f"-e {url} -e {url.replace('127.0.0.1', 'localhost')}"
+        error = raftctl(f"{endpoints} --cacert {stranger.file} -o json {line}", code=4).error
+    assert (str(stranger.file) in error["hint"], clock.now) == (True, begun)
+
+
 def test_a_node_with_the_certificate_of_a_client(raftctl, authority, node):
     message, hint = distrusted(raftctl, authority, node, authority.issue("client-x", "127.0.0.1", purposes=CLIENT))
     assert "has clientAuth" in message
