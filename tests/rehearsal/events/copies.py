@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from tests.rehearsal.checks import digests_are_equal
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.events.triggers import repeat_until_snapshots
@@ -31,11 +33,13 @@ def backup(cluster: Cluster) -> str:
 def restore(cluster: Cluster) -> str:
     """All machines lose their volumes. The clients rest from the backup on, so every write must come back."""
     old = cluster.cluster_id()
-    members = " ".join(f"--member https://{host.address}:9101" for host in cluster.hosts.values())
     with cluster.clients.resting():
         cluster.operator.type("raftctl backup save last.raftbackup")
         lose_all_volumes(cluster)
-        cluster.operator.type(f"raftctl backup restore last.raftbackup {members} --yes")
+        advised, *_ = cluster.operator.error("raftctl backup restore last.raftbackup", code=2)["hint_commands"]
+        cluster.operator.type(shlex.join([*advised, "--yes"]))
+    voters = cluster.status(min(cluster.hosts))["membership"]["configs"]
+    require(voters == [sorted(cluster.hosts)], f"the voters are {voters}")
     require(cluster.cluster_id() != old, "the cluster has kept its id without its disks")
     return "the clients rested"
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.deployment import APPLY
 from tests.rehearsal.events.rejoins import damage_log, remove_retired_data
@@ -11,11 +13,17 @@ from tests.rehearsal.programs import require
 
 
 def backups(cluster: Cluster) -> str:
+    """The timer is installed, is lost as in a reinstallation of its machine, and returns through the advice of `doctor`."""
     host = cluster.hosts[1]
     cluster.operator.type(f"{APPLY} --backups-on 1")
+    host.run("systemctl", "disable", "--now", "raft-backup.timer")
+    host.run("sh", "-c", "rm -r /etc/systemd/system/raft-backup.* && systemctl daemon-reload")
+    cluster.operator.type(APPLY)
+    (lost,) = (one for one in cluster.operator.data("raftctl doctor", code=10)["findings"] if one["rule"] == "lost-timers")
+    cluster.operator.type(shlex.join([*lost["fix_commands"][0], "--yes"]))
     _run_now(cluster, host, "raft-backup")
     host.run("sh", "-c", "raftctl backup verify $(ls -t /var/lib/raft-backup/*.raftbackup | head -1)")
-    return "saved and verified"
+    return "lost, installed again, saved and verified"
 
 
 def repairs(cluster: Cluster) -> str:
