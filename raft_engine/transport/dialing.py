@@ -2,7 +2,7 @@
 
 A lost connection is reported at once, so that a dead leader is noticed before any timeout. The
 delay before the next attempt doubles after each failure. If another node, cluster or incarnation
-answers at the address, the longest delay applies. The delay ends when the peer connects to this node.
+answers at the address, the longest delay applies. If the peer connects to this node, the shortest one does.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class Link:
         self.boot: Boot | None = None
         """The boot that the peer's process reported last, or None if it reports none."""
         self.peer_is_up = asyncio.Event()
-        """Set when the peer connects to this node. That ends the delay before the next attempt."""
+        """Set when the peer connects to this node. That shortens the delay before the next attempt."""
         self._dialed: dict[Connection, _Dialed] = {}
         """The connections that are not closed yet. Besides the current connection, there may be its
         successor or its predecessor.
@@ -146,12 +146,17 @@ class Link:
                 self._log.failed(reason, self._attempt.ips)
             if self._attempt.was_established:
                 delay_ms = self.backoff.min_ms
-                self.peer_is_up.clear()  # otherwise two nodes whose connections keep breaking would dial without a pause
             elif self._attempt.needs_longest_delay:
                 delay_ms = self.backoff.max_ms
-            await wait_set(self.peer_is_up, delay_ms * random.SystemRandom().uniform(0.5, 1.0) / 1000)
-            self.peer_is_up.clear()
+            await self._pause(delay_ms)
             delay_ms = min(delay_ms * 2, self.backoff.max_ms)
+
+    async def _pause(self, delay_ms: int) -> None:
+        """The shortest delay always applies, or two nodes whose connections keep breaking would wake each other at once."""
+        jitter = random.SystemRandom().uniform(0.5, 1.0)
+        await asyncio.sleep(jitter * self.backoff.min_ms / 1000)
+        await wait_set(self.peer_is_up, jitter * (delay_ms - self.backoff.min_ms) / 1000)
+        self.peer_is_up.clear()
 
     async def _stay_connected(self) -> str:
         """Connect once; return the reason when the connection, or its last successor, has ended."""

@@ -39,6 +39,7 @@ from tests.transport.peers import (
 )
 
 ALICE, BOB, CAROL = peer(1), peer(2), peer(3)
+HOUR_MS = 3_600_000
 
 
 async def connect(dialer: tuple[TcpTransport, Recorder], target, listening_on: str) -> None:
@@ -180,15 +181,29 @@ async def test_a_node_that_comes_back_is_reached_again(pair, start):
     assert (ALICE, request(1)) == await bob_events.messages.get()
 
 
-async def test_a_peer_that_connects_is_dialed_without_the_rest_of_the_backoff(start):
-    hour_ms = 3_600_000
-    alice, events = await start(ALICE, backoff_min_ms=hour_ms, backoff_max_ms=hour_ms)
-    stopped, _ = await start(BOB)
-    await stopped.close()
-    alice.set_peers({BOB: address(stopped.listening_on)})
+async def bob_connects_after_a_failed_dial(start, backoff_min_ms):
+    """Alice meets a stranger at Bob's address, and takes the longest delay. Return her events, and Bob."""
+    alice, events = await start(ALICE, backoff_min_ms=backoff_min_ms, backoff_max_ms=HOUR_MS)
+    stranger, _ = await start(CAROL)
+    alice.set_peers({BOB: address(stranger.listening_on)})
     assert BOB == (await events.losses.get())[0]
-    await connect(await start(BOB, stopped.listening_on), ALICE, alice.listening_on)
+    await stranger.close()
+    bob, bob_events = await start(BOB, stranger.listening_on)
+    await connect((bob, bob_events), ALICE, alice.listening_on)
+    return events, bob
+
+
+async def test_a_peer_that_connects_is_dialed_without_the_rest_of_the_backoff(start):
+    events, _ = await bob_connects_after_a_failed_dial(start, backoff_min_ms=1)
     assert BOB == await events.connections.get()
+
+
+async def test_a_peer_that_connects_does_not_end_the_shortest_backoff(start):
+    events, bob = await bob_connects_after_a_failed_dial(start, backoff_min_ms=HOUR_MS)
+    for number in range(200):  # far more turns of the loop than a handshake takes
+        bob.send(ALICE, request(number))
+        await events.messages.get()
+    assert events.connections.empty()
 
 
 async def test_a_node_with_another_incarnation_is_reported_and_gets_nothing(pair, start):
