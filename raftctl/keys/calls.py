@@ -34,8 +34,8 @@ from raftctl.cluster.models import NodeStatus
 from raftctl.errors import CtlError, ExitCode, or_error
 from raftctl.keys.driver import Driver
 from raftctl.keys.endpoints import Endpoints
+from raftctl.keys.retries import BALANCER_TRIES, Position, Retries, TooLateError, is_worth_repeating
 from raftctl.keys.retries import Call as Call  # noqa: PLC0414 (callers find it here)
-from raftctl.keys.retries import Position, Retries, TooLateError, is_worth_repeating
 
 T = TypeVar("T")
 
@@ -132,7 +132,10 @@ class Caller:
         retries.note(url, error, driver.now())
         has_ever_worked = self.endpoints.position != Position()
         if not has_ever_worked and not call.undecided and retries.distrusts_all(self.endpoints.urls):
-            raise error  # this is a mistake in the settings, and not a renewal in progress
+            retries.distrust_count += 1
+            if call.once or retries.distrust_count >= BALANCER_TRIES:
+                raise error  # this is a mistake in the settings, and not a renewal in progress
+            return
         has_round_failed = is_worth_repeating(error) and retries.tried.issuperset(self.endpoints.round_of(call))
         if has_round_failed and not call.once and await self._look_again(call, retries):
             retries.tried.clear()

@@ -16,8 +16,8 @@ from raftctl.deadline import last_attempt_s
 from raftctl.error_codes import Trait
 from raftctl.errors import CtlError
 
-ROUNDS_WITH_GAP: Final = 5
-"""How often the endpoints are asked for a history that some lack. A balancer needs several tries to reach each node."""
+BALANCER_TRIES: Final = 5
+"""How often a failure that may be one node's is repeated. A balancer needs several tries to reach each node."""
 _FIRST_PAUSE_S: Final = 0.05
 _PAUSE_MAX_S: Final = 0.5
 _GROWTH: Final = (1, 1, 2, 2, 4)
@@ -116,6 +116,7 @@ class Retries:
         self.tried: set[str] = set()
         self.unknown_outcome: CtlError | None = None
         self.has_looked_again = False
+        self.distrust_count = 0
         self.network_s = 0.0
         """The time that is kept for a request and its reply to travel, judging by the latest refusal."""
         self._node_timeout_s = math.inf
@@ -192,7 +193,7 @@ class Retries:
         if gap.meaning.is_lasting and (is_electing or may_return):
             return None  # one endpoint leads to another cluster, but ours may still be there
         self._rounds_with_gap += 1
-        return gap if len(gaps) == len(errors) > 1 or self._rounds_with_gap >= ROUNDS_WITH_GAP else None
+        return gap if len(gaps) == len(errors) > 1 or self._rounds_with_gap >= BALANCER_TRIES else None
 
     def _is_hopeless(self, error: CtlError) -> bool:
         return error.meaning.is_lasting or (is_other_server(error) and not self._call.persists)

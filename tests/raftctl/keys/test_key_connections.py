@@ -253,6 +253,15 @@ async def test_a_node_of_another_ca_gets_no_token(kind, server, authority, tmp_p
 
 
 @pytest.mark.slow
+async def test_one_node_of_another_ca_behind_a_balancer_ends_no_call(kind, server, authority, tmp_path):
+    nodes = [tls_of(authority), tls_of(Authority(tmp_path / "other", "other"))]
+    balancer = tls_of(authority)
+    balancer.sni_callback = lambda connection, *_: setattr(connection, "context", nodes.pop())
+    await do(kind(await server.start(balancer), ca_file=authority.file).get, "k")
+    assert (nodes, len(server.heads)) == ([], 1)
+
+
+@pytest.mark.slow
 async def test_a_reply_over_tls_that_is_cut_off_is_not_believed(kind, server, authority):
     async def cut_first(writer):
         writer.write(FOUND if server.heads[1:] else HEAD + b"\r\ncut")
