@@ -33,11 +33,14 @@ def _positions(observed: Observation, node: int) -> dict[str, float]:
     """Return how far a node is in each phase that it has begun. A higher number is closer to the end.
 
     `sent` and `installed` are fractions of a snapshot. `stored` and `applied` are distances to the leader, negated.
+    `joining` is the last index of a node that lacks the newest membership.
     """
     positions: dict[str, float] = {}
     replication = observed.replication(node)
     if replication is not None and replication.snapshot_size_bytes:
         positions["sent"] = replication.snapshot_sent_bytes / replication.snapshot_size_bytes
+    if replication is not None and observed.lacks_membership(node):  # a fixed goal, however fast clients write
+        positions["joining"] = index_of(replication.matching)
     if (lag := observed.lag(node)) is not None:
         positions["stored"] = -lag
     status = observed.status(node)

@@ -281,7 +281,7 @@ def test_a_new_node_that_lacks_a_few_large_entries_has_not_caught_up(cluster, ra
     def store_an_entry_a_second(_request):
         if cluster.learners and stored[-1] < 100:
             stored.append(min(100, int(clock.now - begun)))
-            cluster.target(4).update(matching=log_id(stored[-1]), lag=100 - stored[-1])
+            cluster.target(4).update(matching=log_id(stored[-1]), lag=100 + stored[-1])  # clients write even faster
 
     begun, stored = clock.now, [0]
     cluster.answers("/v1/membership/learners", add)
