@@ -93,9 +93,18 @@ class Deadline:
     def is_over(self) -> bool:
         return self.left_s <= 0.0
 
+    @property
+    def is_nearly_over(self) -> bool:
+        """Whether the time that is left is too short for another try."""
+        return self._spare_s <= _TOO_LITTLE_S
+
+    @property
+    def _spare_s(self) -> float:
+        return self.left_s - (last_attempt_s(self.seconds) if self._limits_replies else 0.0)
+
     def again(self, every_s: float = 0.1) -> bool:
         """Wait a moment; return whether there is time for another try."""
-        spare_s = self.left_s - (last_attempt_s(self.seconds) if self._limits_replies else 0.0)
+        spare_s = self._spare_s
         if not self._has_limit or spare_s <= _TOO_LITTLE_S:
             return False
         time.sleep(min(every_s, spare_s))

@@ -59,7 +59,7 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
         # The handover has failed. At the first attempt, a change of leader means that the confirmed plan is outdated.
         # At a later attempt, this command's own handover may have caused the change.
         is_plan_outdated = attempt == 1 and _has_leadership_moved(failure)
-        if failure.outcome_unknown or is_plan_outdated or session.deadline.is_over:
+        if failure.outcome_unknown or is_plan_outdated or session.deadline.is_nearly_over:
             raise failure
         session.output.note(f"the handover failed: {failure.message}")
         may_retry = _pause_if_retry_may_help(session, failure)

@@ -793,3 +793,13 @@ def test_a_bare_word_that_fits_nowhere_is_2(cluster, raftctl, words):
 def test_a_person_learns_that_only_the_leader_was_purged(cluster, raftctl, types, options, is_noted):
     types("y")
     assert ("--all" in raftctl(f"purge-log 40 {options}").err) is is_noted
+
+
+def test_a_forced_election_starts_no_campaign_at_the_end_of_its_time(cluster, raftctl, clock):
+    def fails_late(_request):
+        clock.sleep(2.8)
+        return problem(409, "transfer_timed_out")
+
+    cluster.answers(HANDOVER, fails_late)
+    raftctl(f"{FORCE} --timeout 3s", code=7)
+    assert cluster.paths == [HANDOVER]
