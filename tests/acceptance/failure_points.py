@@ -170,7 +170,8 @@ class Subject(abc.ABC):
         """Start a node as a person would: its process, or its engine."""
         if not node.answers():
             node.kill()
-            node.start()
+            node.launch()  # a killed run may just have started a process too, and then only one of them stays
+            wait_until(node.answers, f"node {node.node_id} answers")
         assert node.post("/v1/node/start-raft").is_success
 
     def start_empty(self, node):
