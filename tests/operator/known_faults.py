@@ -49,6 +49,7 @@ _NO_NODE_NAMED = (
 )
 _NO_STALL = ("cluster.observation", "if node_id not in leader.stalled_members and", "if True or")
 _NO_FRESH_ENTRY = ("runbook.framework", "return await_last_entry(observe(), observe)", "return observed")
+_MEMBERS_MUST_KNOW = ("checks.member_rules", "    if target is None:\n", "    if False:\n")
 FAULTS = (
     fault(
         "request_names_no_node",
@@ -174,6 +175,7 @@ FAULTS = (
         "member set-address",
         "`doctor` prints a `member set-address` that is refused",
         ("checks.member_rules", " - {target} - unreached\n", " - {target}\n"),
+        _MEMBERS_MUST_KNOW,
     ),
     fault(
         "resumed_run_checks_no_rule",
@@ -250,7 +252,7 @@ FAULTS = (
         6,
         "learner in a transfer: member remove",
         "a member cannot be removed until it has its snapshot",
-        ("checks.member_rules", "    if target is None:\n", "    if False:\n"),
+        _MEMBERS_MUST_KNOW,
     ),
     fault(
         "new_member_needs_no_space",
