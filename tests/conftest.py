@@ -29,6 +29,8 @@ pytest_plugins = ["tests.jitter", "tests.leaders", "tests.skips", "tests.tiers"]
 # A shell's background job, and so a CI that is one, is begun with Ctrl-C ignored, and its children
 # inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # under nohup; unlike SIG_IGN, a handler does not outlast exec
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # No test may depend on the developer's own configuration of raftctl.
 _CONFIG_HOME = tempfile.TemporaryDirectory(prefix="config-")
