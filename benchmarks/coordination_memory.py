@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, cast
 from urllib.parse import urlsplit
@@ -80,7 +80,7 @@ async def growth_mib(system: System, count: int) -> float:
             transport, made = await loop.create_connection(
                 _Connection, url.hostname or "", url.port or 0, ssl=system.context
             )
-            stack.enter_context(closing(transport))
+            stack.callback(transport.abort)  # with TLS, `close` awaits the node's answer, and the loop may end first
             return made, _number(b'"upto_revision":', await made.ask(b"GET /v1/changes"))
 
         following = []

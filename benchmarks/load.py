@@ -245,11 +245,11 @@ class SteadyWriter:
                 self.failures += 1
                 if time.perf_counter() > due + self.GIVES_UP_S:
                     raise BenchError(f"{self._system.name} has refused a put for {self.GIVES_UP_S} s")
-                writer.close()
+                writer.transport.abort()
                 port = await asyncio.to_thread(self._port_of_leader)
                 reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=self._system.context)
             self._took_s.append(time.perf_counter() - due)
-        writer.close()
+        writer.transport.abort()  # with TLS, `close` awaits the node's answer, and the loop may end first
 
     async def _is_accepted(self, reader: asyncio.StreamReader, writer: Writer, request: bytes) -> bool:
         try:

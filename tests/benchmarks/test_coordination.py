@@ -11,6 +11,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benchmarks"))
 
+import coordination_memory
 import coordination_rows
 from coordination_clients import Change
 from coordination_rows import (
@@ -59,6 +60,23 @@ def test_a_crowd_of_watchers_meets_its_goal_of_memory(tmp_path, monkeypatch, tls
     monkeypatch.setattr(coordination_rows, "Ours", lambda tls, **_: Ours(nodes=1, tls=tls))
     memory, _ = coordination_rows.watcher_memory(Options(1, 1, 1, tls, crowds=[(100, 64)]))
     assert 0 < memory.ratio("64 MiB") <= 1
+
+
+@pytest.mark.full
+def test_a_crowd_leaves_no_connection_open_if_the_node_is_slow_to_close(tmp_path, monkeypatch):
+    monkeypatch.setattr("systems.WORK", tmp_path)
+    follow = coordination_memory._follow
+    sockets = []
+
+    async def follow_and_freeze(watcher, after):
+        await follow(watcher, after)
+        sockets.append(watcher.transport.get_extra_info("socket"))
+        watcher.transport._ssl_protocol._transport.pause_reading()  # the node's close_notify does not arrive
+
+    monkeypatch.setattr(coordination_memory, "_follow", follow_and_freeze)
+    with Ours(nodes=1, tls="all") as system:
+        finish(coordination_memory.growth_mib(system, 2))
+    assert [one.fileno() for one in sockets] == [-1, -1]
 
 
 async def replying(*replies):
