@@ -13,7 +13,7 @@ the checksums of the pages as they arrive. That is not enough, because an old or
 valid checksum. So the rows are also read in the order of their keys, and the structure is verified.
 This *check* needs a complete file, which the sender has from the start:
 
-- The sender checks a large file during the transfer. If it finishes in time, the receiver need not.
+- The sender checks the file during a large or slow transfer. If it finishes in time, the receiver need not.
 - In a rebuild, the sender has checked the file before the transfer (`reserved_file.py`).
 - Otherwise the receiver checks the file after it has arrived.
 
@@ -28,6 +28,7 @@ from __future__ import annotations
 import enum
 import logging
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import closing, contextmanager, suppress
@@ -54,7 +55,8 @@ from raft_engine.types.log_id import LogId
 
 COPY_SUFFIX: Final = ".tmp"
 LARGE_FILE_BYTES: Final = 256 * 1024 * 1024
-"""A smaller file is sent long before a check could end, so the check would only slow the transfer down."""
+SLOW_TRANSFER_S: Final = 1.0
+"""A smaller and quicker transfer is over before a check could end, so the check would only slow it down."""
 CHECKED_FROM_BYTES: Final = 8 * 1024 * 1024
 """The sender begins its check after this many bytes, so a receiver that lacks space causes no check."""
 _WORTH_WAITING_SHARE: Final = 0.5
@@ -127,6 +129,7 @@ class HeldDatabase:
         self._digest: Digest | None = None
         """The handle of the pass over `for_digest`, or None until that pass has begun."""
         self._checker = _Checker.UNDECIDED
+        self._begun = time.monotonic()
         self._lock = threading.RLock()
         self._size = 0
         """The size of the file that is sent. It is 0 until the method `size` has determined it."""
@@ -194,9 +197,9 @@ class HeldDatabase:
     # --- the sender's check -----------------------------------------------------------------------
 
     def _is_digest_due(self, sent_bytes: int) -> bool:
-        """Return whether the background pass should begin: early for a large file, and at the end for a small one."""
-        if self._size >= LARGE_FILE_BYTES:
-            return sent_bytes >= CHECKED_FROM_BYTES
+        """Return whether the background pass should begin: early in a large or slow transfer, and otherwise at its end."""
+        if self._size >= LARGE_FILE_BYTES or time.monotonic() - self._begun >= SLOW_TRANSFER_S:
+            return sent_bytes >= min(CHECKED_FROM_BYTES, self._size)
         return sent_bytes >= self._size
 
     def begin_digest(self) -> None:

@@ -383,6 +383,18 @@ def test_a_transfer_ends_although_a_second_one_of_the_same_state_interrupts_its_
         assert (len(first.read(0, size)), first.is_checked, second.is_checked) == (size, is_requested, True)
 
 
+def test_a_small_file_is_checked_during_a_slow_transfer(stores, monkeypatch):
+    monkeypatch.setattr(file_transfer, "SLOW_TRANSFER_S", 0)
+    monkeypatch.setattr(file_transfer, "CHECKED_FROM_BYTES", 1)
+    log = stores("sm")
+    fill(log, b"a")
+    with closing(log.store.hold_file()) as held:
+        held.size()
+        held.read(0, 100)
+        log.store.digest_at(log.store.last_applied.index).value.result()
+        assert held.is_checked
+
+
 def test_a_check_that_has_not_begun_is_left_to_the_receiver(stores):
     log = stores("sm")
     fill(log, b"a")
