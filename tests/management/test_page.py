@@ -258,7 +258,21 @@ def test_it_shows_how_much_of_a_snapshot_has_arrived(browser, stub):
     browser.shows("receiving a snapshot", "13 %: 299 B of 1000 B sent")
     stub.cluster["members"]["2"]["status"]["restoring"] = {"restored_bytes": 500, "size_bytes": 1000}
     stub.cluster["members"]["2"]["status"]["recovering"] = {"until": None, "reason": "wiped"}
-    assert "all up" not in browser.shows("51 %: 500 B of 1000 B installed", " s left", "node 2 recovering")
+    assert "all up" not in browser.shows("51 %: 500 B of 1000 B installed", "node 2 recovering")
+
+
+@needs_browser
+def test_half_of_a_transfer_takes_as_long_as_the_other_half(browser, stub):
+    stub.cluster = cluster()
+    browser.open(stub.url)
+    text_at = """
+        const [seconds, snapshot_sent_bytes] = arguments;
+        Date.now = () => 1000 * seconds;
+        const replication = { 9: { state: "snapshot", snapshot_sent_bytes, snapshot_size_bytes: 1000 } };
+        return progressOf(9, null, { replication })[1].textContent;
+    """
+    texts = [browser.driver.execute_script(text_at, *poll) for poll in [(0, 0), (10, 500), (20, 1000)]]
+    assert [text.partition(", ")[2] for text in texts] == ["", "10 s left", ""]
 
 
 @needs_browser

@@ -109,11 +109,11 @@ class ProgressBar:
             self._recent_fractions.popleft()
 
     def _time_left(self) -> str:
-        """Return a clause such as `, 3.4 s left`, or "" while the rate is unknown."""
+        """Return a clause such as `, 3.4 s left`, or "" while the rate is unknown or the next phase has yet to report."""
         oldest_at, oldest = self._recent_fractions[0]
         newest_at, newest = self._recent_fractions[-1]
         elapsed_s = newest_at - oldest_at
         gained = newest - oldest
-        if elapsed_s <= 0.2 or gained <= 0:
+        if elapsed_s <= 0.2 or gained <= 0 or newest == 1:
             return ""
         return f", {human_seconds((1 - newest) * elapsed_s / gained)} left"

@@ -94,20 +94,20 @@ function phaseOf(id, status, leader) {
   return { name: "applied", part, until: 1, text: `${indexOf(status.applied ?? { index: 0 })} of ${indexOf(leader.committed)} entries applied` };
 }
 
-// One bar for all phases of a catch-up. It never moves back.
+// One bar for all phases of a catch-up. It never moves back. The time left is that of the present phase.
 function progressOf(id, status, leader) {
   const phase = phaseOf(id, status, leader);
   if (!phase) {
     if (!status?.recovering && leader?.replication?.[id]?.state !== "snapshot") catchUps.delete(id);
     return [];
   }
-  const last = catchUps.get(id) ?? { share: phase.name === "installed" ? 0.45 : 0, seen: [] };
+  const last = catchUps.get(id) ?? { share: phase.name === "installed" ? 0.45 : 0 };
   const start = last.name === phase.name ? last.start : last.share;
   const share = Math.max(last.share, start + (phase.until - start) * Math.min(1, phase.part));
-  const seen = [...last.seen, [Date.now(), share]].slice(-10);
+  const seen = [...(last.name === phase.name ? last.seen : []), [Date.now(), phase.part]].slice(-10);
   catchUps.set(id, { name: phase.name, start, share, seen });
-  const seconds = Math.ceil(((1 - share) * (Date.now() - seen[0][0])) / 1000 / (share - seen[0][1]));
-  const left = Number.isFinite(seconds) ? `, ${seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`} left` : "";
+  const seconds = Math.ceil(((1 - phase.part) * (Date.now() - seen[0][0])) / 1000 / (phase.part - seen[0][1]));
+  const left = Number.isFinite(seconds) && seconds > 0 ? `, ${seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`} left` : "";
   const bar = element("progress");
   bar.value = share;
   return [bar, element("small", `${Math.floor(100 * share)} %: ${phase.text}${left}`)];

@@ -158,6 +158,7 @@ def test_progress_goes_from_0_to_100_once(monkeypatch, capsys):
     assert (percents[0], percents.count(100)) == (0, 1)
     assert "22 %, 1.0 KiB of 2.0 KiB sent, 2.0 s left" in shown
     assert "67 %, 1.0 KiB of 2.0 KiB installed, 2.0 s left" in shown
+    assert "0.0 s left" not in shown
 
 
 @pytest.mark.slow
