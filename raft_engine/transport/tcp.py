@@ -205,7 +205,7 @@ class TcpTransport:
         return link.address
 
     def _on_peer_admitted(self, peer: PeerId, cluster_id: str) -> None:
-        """Dial back at once. A follower that hears its leader looks healthy, but cannot ask for votes without its own link."""
+        """Dial back soon. A follower that hears its leader looks healthy, but cannot ask for votes without its own link."""
         if peer in self._links:
             link, _task = self._links[peer]
             link.peer_is_up.set()
