@@ -40,7 +40,7 @@ _TO_REPAIR: Final = Advice("to see the cause and the repair", Command("doctor", 
 
 def up(
     session: Session,
-    nodes: Annotated[int, option("--nodes N", "Number of nodes.", min=1, max=9)] = 3,
+    nodes: Annotated[int | None, option("--nodes N", "Number of nodes; a new cluster gets 3.", min=1, max=9)] = None,
     directory: DirOption = None,
     base_port: Annotated[
         int, option("--base-port PORT", "HTTP port of node 1. Each further node adds 1; raft ports are 100 higher.")
@@ -60,9 +60,10 @@ def up(
     with exclusive(path, dry_run=dry_run):
         is_new = not (path / "sandbox.json").exists()
         if is_new:
-            sandbox = Sandbox.create(path, nodes, base_port, tls=tls, served_class=state_machine, dry_run=dry_run)
+            sandbox = Sandbox.create(path, nodes or 3, base_port, tls=tls, served_class=state_machine, dry_run=dry_run)
         else:
             sandbox = Sandbox.load(path)
+        nodes = nodes or len(sandbox.state.nodes)
         _check_fits_options(sandbox, nodes, base_port, directory, tls=tls, served_class=state_machine)
         sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
         is_current = _write_context(sandbox, dry_run=dry_run)
@@ -117,7 +118,7 @@ def _check_fits_options(
 ) -> None:
     """Refuse options that an existing local cluster does not have. `directory` is the value of `--dir`."""
     cluster = f"the local cluster in {sandbox.directory}"
-    remove = Advice("to remove it", Command("dev down", purge=True, dir=directory or sandbox.dir_option))
+    remove = Advice("to remove it with all its data", Command("dev down", purge=True, dir=directory or sandbox.dir_option))
     is_port_given = base_port != BASE_PORT  # the default counts as not given
     if is_port_given and base_port != sandbox.base_port:
         message = f"the ports of {cluster} start at {sandbox.base_port}, not at {base_port}"
@@ -128,7 +129,8 @@ def _check_fits_options(
         message = f"{cluster} serves {sandbox.served_class or 'the key-value store'}, not {served_class}"
         raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
     if len(sandbox.state.nodes) != nodes:
-        raise CtlError("config", f"{cluster} has {len(sandbox.state.nodes)} nodes, not {nodes}", hint=remove)
+        message = f"{cluster} has {len(sandbox.state.nodes)} nodes, not {nodes}"
+        raise CtlError("config", message, hint=Advice("to start it as it is, leave out --nodes", remove))
 
 
 def _not_current() -> Advice:

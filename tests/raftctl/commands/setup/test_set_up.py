@@ -253,6 +253,16 @@ def test_dev_up_counts_what_it_started(cluster, raftctl, monkeypatch, tmp_path, 
     assert message in raftctl("dev up --dir", str(tmp_path / "sandbox")).err
 
 
+def test_dev_up_restarts_as_many_nodes_as_the_cluster_has(cluster, raftctl, monkeypatch, tmp_path):
+    monkeypatch.setattr(Sandbox, "check_ports", lambda *_: None)
+    monkeypatch.setattr(Sandbox, "start", lambda *_: True)
+    monkeypatch.setattr(dev, "_wait_until_healthy", lambda session, _: session.client.observe())
+    up = f"dev up --dir {tmp_path / 'sandbox'}"
+    raftctl(f"{up} --nodes 5")
+    assert "leave out --nodes" in raftctl(f"{up} --nodes 3", code=3).err
+    assert "started 5 nodes" in raftctl(up).err
+
+
 def test_a_variable_may_name_the_context_that_is_made_and_no_unknown_one(cluster, raftctl, monkeypatch, tmp_path):
     started = []
     monkeypatch.setattr(Sandbox, "check_ports", lambda *_: None)
