@@ -48,6 +48,8 @@ class Members(Endpoints):
         self._probed_at: dict[str, float] = {}
         """The URLs that have answered a probe, and have not failed since."""
         self._reached_at: dict[int, str] = {}
+        self._advertised_by: dict[str, int] = {}
+        """The node that has named each URL as its own. Unlike in `_reached_at`, no such URL is a balancer's."""
         self.leader = 0
         self.silent: dict[str, bool] = {}
         self.is_long_running = False
@@ -61,7 +63,13 @@ class Members(Endpoints):
         return {node: self._http.with_scheme_in_use(url) for node, url in urls.items() if url}
 
     def _known(self) -> list[str]:
-        return list(dict.fromkeys([*self._given, *self.homes.values()]))
+        """Leave out removed nodes, which would hold each poll and each forwarded write. A stale read may be meant for one."""
+        homes = self.homes
+        urls = [*self._given, *homes.values()]
+        if self.is_long_running and homes:
+            removed = {url for url, node in self._advertised_by.copy().items() if node not in homes}
+            urls = [url for url in urls if url not in removed or url in homes.values()]
+        return list(dict.fromkeys(urls))
 
     def _leader_for(self, call: Call) -> str | None:
         return self._reached_at.get(self.leader, self.homes.get(self.leader)) if call.needs_leader else None
@@ -151,6 +159,7 @@ class Members(Endpoints):
     def _learn(self, url: str, status: NodeStatus) -> None:
         self.note_revision(status.cluster_id, index_of(status.applied), self._now())
         self._reached_at[status.node_id] = url
+        self._advertised_by[status.advertised.management.rstrip("/")] = status.node_id
         newest = self._newest.get(self._identity.id, status)
         if status.leader and status.term >= newest.term:
             self.leader = status.leader
@@ -158,7 +167,7 @@ class Members(Endpoints):
             before = set(self.homes.values())
             self._newest[self._identity.id] = status
             for removed in before.difference(self.homes.values()):
-                self.move_to_end(removed)  # it stays only if it is an endpoint
+                self.move_to_end(removed)  # an endpoint may stay
 
     def note_reply(self, url: str, reply: Reply) -> None:
         named = reply.headers.get("x-raft-leader", "")

@@ -204,12 +204,27 @@ def test_a_member_that_has_joined_is_known_before_it_is_needed(cluster, clock, l
     assert renew(store) or renew(store)
 
 
-@pytest.mark.parametrize(("endpoints", "urls"), [([1], [1, 3]), ([2, 1], [1, 3, 2])])
-def test_a_removed_member_is_left_or_comes_last(cluster, clock, endpoints, urls):
+@pytest.mark.parametrize("endpoints", [[1], [2, 1]])
+def test_a_removed_member_is_left(cluster, clock, endpoints):
     store = store_at(*endpoints)
     set_voters(cluster, 1, 3)
     renew(store)
-    assert store.urls == [url(node) for node in urls]
+    assert store.urls == [url(1), url(3)]
+
+
+def test_an_endpoint_that_was_removed_before_the_start_gets_no_write(cluster):
+    set_voters(cluster, 2, 3)
+    with closing(EngineClient(Http(request_timeout_s=5.0), [url(1), url(2)])) as client:
+        assert renew(client.long_running_store(10.0))
+    assert 1 not in asked(cluster)
+
+
+def test_a_removed_endpoint_is_used_again_once_it_is_a_member(cluster):
+    set_voters(cluster, 2, 3)
+    store = store_at(1, 2)
+    set_voters(cluster, 3, 2, 1)
+    renew(store)
+    assert url(1) in store.urls
 
 
 def test_a_balancer_is_tried_again_at_once_if_no_member_answers(cluster):
