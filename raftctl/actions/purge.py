@@ -117,7 +117,7 @@ def purge_log(
 
     behind = _left_behind(observed, status, extent)
     findings = purge_rules(
-        observed, status, extent.wanted_upto, strict=strict, take_snapshot=_to_take_snapshot(session, node)
+        observed, status, extent.wanted_upto, strict=strict, take_snapshot=_to_take_snapshot(session, node, upto)
     )
     findings += _overrun_warning(status, extent, behind)
     findings += space_after_purge(observed, status, extent.deleted_upto, behind)
@@ -243,10 +243,10 @@ def _named_limit(extent: Extent, *, strict: bool) -> str:
     return f"entry {extent.reachable_upto}"
 
 
-def _to_take_snapshot(session: Session, node: int) -> Advice:
+def _to_take_snapshot(session: Session, node: int, upto: int | None) -> Advice:
     """Return how to get a snapshot first. The step of a runbook has no option for that."""
     if session.typed is None or session.command != "purge-log":
-        return Advice("first run", Command("trigger snapshot", node=node))
+        return Advice("first run", Command("purge-log", upto=upto or "snapshot", node=node, snapshot=True))
     return second_try.completed(session.typed, "to take a snapshot first", {"snapshot": True})
 
 

@@ -128,10 +128,14 @@ class FileRunbook(Runbook):
         ]
         steps_with_nodes = list(zip(self._file.steps, nodes_of_steps, strict=True))
         restarted = []
+        purging: set[int] = set()
         for number, (file_step, nodes) in enumerate(steps_with_nodes, start=1):
             self._check_file_step(session, observed, file_step, nodes, number)
             if file_step.do == "restart":
                 restarted += nodes
+            elif file_step.do == "snapshot":
+                purging |= {*nodes} - self._nodes_that_keep_log(observed, nodes_of_steps, number)
+        purge_note = f"a snapshot starts the automatic purge of {node_list(sorted(purging))}, which no `upto` limits"
         return Plan(
             what=f"run {self._file.name} on cluster {observed.cluster}",
             findings=[
@@ -141,7 +145,7 @@ class FileRunbook(Runbook):
                 no_lock(observed, NO_NODE, lock_holder),
             ],
             steps=[_sentence(file_step, nodes, values) for file_step, nodes in steps_with_nodes],
-            notes=ended_drains(observed, restarted),
+            notes=[*ended_drains(observed, restarted), *([purge_note] if purging else [])],
             tier=Tier.MILD if all(file_step.do in _MILD for file_step in self._file.steps) else Tier.MODERATE,
             state=FileState(
                 cluster=observed.cluster,
@@ -151,6 +155,12 @@ class FileRunbook(Runbook):
                 stops_writes=len(observed.membership.voters) < 3,
             ),
         )
+
+    def _nodes_that_keep_log(self, observed: Observation, nodes_of_steps: Sequence[Sequence[int]], number: int) -> set[int]:
+        """Return the nodes that leave out the automatic purge after step `number`, so that a later purge ends at its `upto`."""
+        later_steps = zip(self._file.steps[number:], nodes_of_steps[number:], strict=True)
+        purged_later = {node for file_step, nodes in later_steps if file_step.do == "purge-log" for node in nodes}
+        return purged_later & {status.node_id for status in observed.statuses if status.can_keep_log}
 
     def _where_in_file(self, number: int, key: str = "") -> str:
         return position_of(self.params.text, self.params.where, number, key)
@@ -299,7 +309,8 @@ class FileRunbook(Runbook):
             case "heartbeat":
                 return triggers.heartbeat(run.session, observed)
             case "snapshot":
-                return triggers.snapshot(run.session, observed, node)
+                keep_log = node in self._nodes_that_keep_log(observed, self.state.nodes, number)
+                return triggers.snapshot(run.session, observed, node, keep_log=keep_log)
             case "elect":
                 return election.elect(run.session, observed, node, pre_vote=True)
             case "transfer-leader":

@@ -459,7 +459,7 @@ def test_a_refused_purge_says_where_the_snapshot_ends(snapshot, words):
 @pytest.mark.parametrize(
     ("given", "advised"),
     [
-        ({}, Command("trigger snapshot", node=1)),
+        ({}, Command("purge-log", upto=100, node=1, snapshot=True)),
         (STOPPED, Command("doctor")),
         ({"fatal": "disk full"}, Command("doctor")),
     ],

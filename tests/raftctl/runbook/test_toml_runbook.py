@@ -181,6 +181,31 @@ def test_each_step_is_done_on_each_of_its_nodes_the_leader_last(cluster, raftctl
     assert 60 == cluster.nodes[2]["purged"]["index"]
 
 
+SNAPSHOT = '[[steps]]\ndo = "snapshot"\nnodes = "all"\n'
+PURGE = '[[steps]]\ndo = "purge-log"\nnodes = [2]\nupto = 60\n'
+
+
+@pytest.mark.parametrize(
+    ("steps", "version", "keeping", "purging"),
+    [
+        (SNAPSHOT + PURGE, "0.9.0", [2], "nodes 1 and 3"),
+        (SNAPSHOT + PURGE, "0.8.0", [], "nodes 1, 2 and 3"),
+        (PURGE + SNAPSHOT, "0.9.0", [], "nodes 1, 2 and 3"),
+    ],
+    ids=["before a purge", "on an older node", "after a purge"],
+)
+def test_an_automatic_purge_is_left_out_or_planned(cluster, raftctl, book, steps, version, keeping, purging):
+    cluster.nodes[2]["version"] = version
+    plan = raftctl(f"runbook run {book(steps)} --yes").err
+    assert keeping == [node for _method, node, _path, body in cluster.mutations if body == {"keep_log": True}]
+    assert f"automatic purge of {purging}" in plan
+
+
+def test_the_hint_of_a_purge_without_a_snapshot_keeps_the_limit(cluster, raftctl, book):
+    cluster.nodes[2] |= {"snapshot": None, "purged": None}
+    assert "purge-log --upto 60 --node 2 --snapshot" in raftctl(f"runbook run {book(PURGE)} --yes", code=5).err
+
+
 def test_the_placeholder_node_in_upto_is_filled_for_each_node(cluster, raftctl, book):
     path = book('[[steps]]\ndo = "snapshot"\nnodes = "all"\n[[steps]]\ndo = "purge-log"\nnodes = [2, 3]\nupto = "{node}"')
     raftctl(f"runbook run {path} --yes")
