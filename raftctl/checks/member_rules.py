@@ -92,10 +92,10 @@ def _who_leads(voters: Sequence[NodeStatus]) -> str:
 
 
 def config_settled(observed: Observation, target: int | None) -> Finding:
-    """Check that there is one committed voter set, and that every running member knows it.
+    """Check that there is one committed voter set, and that every running voter knows it.
 
     `target` need not know the voter set. A node that is fenced, or that the leader cannot reach, need not know it
-    either, because the next change may be what brings that node back.
+    either, because the next change may be what brings that node back. A learner must only know that it has no vote.
 
     With None, as for a change of members, no member need know it: one that lags may be the reason for the change.
     """
@@ -105,7 +105,9 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     if target is None:
         return finding("config-settled", is_committed, measured, "one voter set, committed")
     unreached = {node for node, why in observed.absences.items() if why in {Absence.UNREACHED, Absence.FENCED}}
-    members = {*membership.members} - {target} - unreached
+    voting_in_own_view = {status.node_id for status in observed.statuses if status.node_id in status.membership.voters}
+    mere_learners = {*membership.learners} - voting_in_own_view
+    members = {*membership.members} - {target} - unreached - mere_learners
     must_know = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
     reported_versions = {status.membership.order for status in must_know}  # the log ids of their memberships
     is_known_by_all = len(reported_versions) == 1

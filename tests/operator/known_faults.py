@@ -174,7 +174,7 @@ FAULTS = (
         6,
         "member set-address",
         "`doctor` prints a `member set-address` that is refused",
-        ("checks.member_rules", " - {target} - unreached\n", " - {target}\n"),
+        ("checks.member_rules", " - {target} - unreached - mere_learners\n", " - {target}\n"),
         _MEMBERS_MUST_KNOW,
     ),
     fault(
@@ -253,6 +253,7 @@ FAULTS = (
         "learner in a transfer: member remove",
         "a member cannot be removed until it has its snapshot",
         _MEMBERS_MUST_KNOW,
+        ("checks.member_rules", " - mere_learners\n", "\n"),
     ),
     fault(
         "new_member_needs_no_space",

@@ -107,6 +107,12 @@ def test_an_election_is_expected_only_with_a_quorum(silent, advised):
         "joint": (poll(membership={"configs": [[1, 2], [1, 2, 3]]}), "fail", "changing"),
         "not committed": (poll(membership={"committed": False}), "fail", "not committed"),
         "a member is behind": (poll(own={2: OUTDATED}), "fail", "not yet known"),
+        "a new learner is behind": (poll(learners=1, own={4: OUTDATED}), "ok", "known by all"),
+        "a learner has missed its demotion": (
+            poll(learners=1, own={4: {"membership": {"configs": [[1, 2, 3, 4]]}}}),
+            "fail",
+            "not yet known",
+        ),
         "no other member runs": (poll(silent=[1, 2]), "fail", "no running member"),
         "the target is behind": (poll(own={3: OUTDATED}), "ok", "known by all"),
         "a stopped member is behind": (poll(own={2: OUTDATED | STOPPED}), "ok", "known by all"),
