@@ -33,7 +33,7 @@ from raftctl.cluster.majority import majority
 from raftctl.cluster.models import ActionReply, Address, DigestReply, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.quorum import Count, count
-from raftctl.cluster.states import Flow, Role
+from raftctl.cluster.states import Role
 from raftctl.deadline import TIMEOUT_S, TRANSIENT_S, poll
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -79,7 +79,9 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         catches_up=node,
         has_work=node not in membership.members,
         # A snapshot or a long log may outlast the default of --timeout.
-        works=lambda after: headway.note(after, node) or _receives_snapshot(after, node),
+        works=lambda after: (
+            headway.note(after, node) or (after.receives_snapshot(node) and not after.rejects_snapshot(node))
+        ),
     )
 
 
@@ -107,11 +109,6 @@ def _not_a_member(observed: Observation, node: int, address: Address) -> Finding
     if membership.nodes.get(node) == address:
         return finding("not-a-member", True, measured, required)
     return finding("not-a-member", False, f"{measured} at {_addresses_text(membership, node)}", required)
-
-
-def _receives_snapshot(observed: Observation, node: int) -> bool:
-    replication = observed.replication(node)
-    return replication is not None and replication.state == Flow.SNAPSHOT
 
 
 def add_all(session: Session, observed: Observation, members: Mapping[int, Address], *, as_voters: bool) -> Action:

@@ -384,15 +384,9 @@ def _stalls(observed: Observation) -> Iterator[Diagnosis]:
     leader = observed.leader
     for node in _stalled_nodes(observed):
         is_leader_out_of_service = leader is not None and leader.node_id == node and leader.out_of_service
-        if is_leader_out_of_service or _rejects_snapshot(observed, node):
+        if is_leader_out_of_service or observed.rejects_snapshot(node):
             continue  # its alarm has the fix
         yield Diagnosis(Severity.BAD, observed.stall(node), _for_stall(observed, node), node=node)
-
-
-def _rejects_snapshot(observed: Observation, node: int) -> bool:
-    """Return whether a node cannot install the leader's snapshot, so that waiting does not help it."""
-    status = observed.status(node)
-    return status is not None and status.has_alarm("snapshot_rejected")
 
 
 def _stalled_nodes(observed: Observation) -> list[int]:
@@ -403,7 +397,7 @@ def _replication_problems(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the nodes that the leader sees receiving a snapshot, having lost entries, or lagging."""
     stalled = _stalled_nodes(facts.now)
     for node, target in facts.now.targets.items():
-        if facts.now.is_misplaced(node) or _rejects_snapshot(facts.now, node):
+        if facts.now.is_misplaced(node) or facts.now.rejects_snapshot(node):
             continue
         if target.state == Flow.SNAPSHOT:
             done = f"{human_bytes(target.snapshot_sent_bytes)} of {human_bytes(target.snapshot_size_bytes)}"
@@ -426,8 +420,7 @@ def _for_stall(observed: Observation, node: int) -> Advice:
     if observed.leads(node):
         hand_over = Advice("to let another voter answer writes", Command("trigger transfer-leader"))
         return Advice("check its disk and its state machine", hand_over if observed.quorum.reached else "")
-    target = observed.replication(node)
-    if target is not None and target.state == Flow.SNAPSHOT:
+    if observed.receives_snapshot(node):
         return Advice(
             "wait until it has its snapshot", _WAIT, "if the transfer stands still, check its disk and its network"
         )
@@ -440,7 +433,7 @@ def _needs_snapshot(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     leader = facts.now.leader
     for node, target in facts.now.targets.items():
-        if _rejects_snapshot(facts.now, node):
+        if facts.now.rejects_snapshot(node):
             continue
         purged = index_of(leader.purged if leader is not None else None)
         if target.matching is not None and target.matching.index < purged and target.state != Flow.SNAPSHOT:

@@ -251,10 +251,9 @@ def _needs_more_than_time(observed: Observation, node: int, replication: Replica
 
     That is so if the leader is stalled, or if the node does not run, rejects its snapshot, is fenced or is cut off.
     """
-    status = observed.status(node)
-    if observed.has_stalled_leader or status is None or not observed.runs(node):
+    if observed.has_stalled_leader or not observed.runs(node):
         return True
-    if status.has_alarm("snapshot_rejected") and not replication.snapshot_sent_bytes:  # the alarm outlasts its cause
+    if observed.rejects_snapshot(node) and not replication.snapshot_sent_bytes:  # the alarm outlasts its cause
         return True
     return observed.absence(node) is Absence.FENCED or replication.state == Flow.UNREACHABLE
 

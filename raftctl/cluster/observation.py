@@ -537,8 +537,17 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Return whether a new learner is receiving its first snapshot. Until that has arrived, it reports itself as blank."""
         if status.is_started or status.node_id in self.membership.voters or self.is_new_incarnation(status):
             return False
-        replication = self.replication(status.node_id)
+        return self.receives_snapshot(status.node_id)
+
+    def receives_snapshot(self, node_id: int) -> bool:
+        """Return whether the leader is sending a snapshot to a node, or is trying to."""
+        replication = self.replication(node_id)
         return replication is not None and replication.state == Flow.SNAPSHOT
+
+    def rejects_snapshot(self, node_id: int) -> bool:
+        """Return whether a node could not install the leader's last snapshot. The alarm lasts until one is installed."""
+        status = self.status(node_id)
+        return status is not None and status.has_alarm("snapshot_rejected")
 
     def role(self, node_id: int | None) -> Role:
         if node_id in self.membership.voters:

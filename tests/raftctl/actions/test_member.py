@@ -79,6 +79,20 @@ def test_the_test_write_does_not_wait_for_the_voter_that_leaves(cluster, raftctl
     assert len(cluster.requests) < 50
 
 
+@pytest.mark.slow
+def test_an_addition_times_out_if_the_node_rejects_its_snapshot(cluster, raftctl, clock):
+    def limit_polls(_request):
+        assert len(cluster.requests) < 5000
+
+    cluster.add_learner()
+    cluster.target(4).update(state="snapshot", matching=None)
+    cluster.nodes[4]["alarms"] = [{"code": "snapshot_rejected", "node": 4}]
+    accepted = cluster.done(1, "add_learner", "the change continues").json() | {"observed": False}
+    cluster.answers("/v1/membership/learners", httpx.Response(202, json=accepted))
+    cluster.hooks.append(limit_polls)
+    raftctl("member add 127.0.0.1:9104 --yes", code=7)
+
+
 def test_a_learner_is_removed_with_a_yes(cluster, raftctl):
     cluster.add_learner()
 
