@@ -204,18 +204,26 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
     """Turn learners into voters, in one change."""
     _require_leader_and_members(session, observed, nodes)
     membership = observed.membership
-    joining = [node for node in nodes if node not in membership.voters]
-    lags = {node: lag for node in joining if (lag := observed.why_behind(node, LAG_MAX))}
-    caught_up = f"at most {LAG_MAX} entries behind, and receiving entries"
-    progress = "; ".join(lags.values()) or f"{node_list(nodes, 'has', 'have')} caught up"
     present_learners = are("learner", membership.learners)
     required = node_list(nodes, "is a learner", "are learners")
     are_members = {*nodes} <= {*membership.members}  # a voter passes too, so that the command can be repeated
     rules = [
         finding("target-learner", are_members, present_learners, required, hint=Command("member add", HOST)),
-        finding("target-caught-up", not lags, progress, caught_up, hint=for_lagging(observed, lags)),
+        _target_caught_up(observed, nodes),
     ]
     return _change_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, Role.VOTER)
+
+
+def _target_caught_up(observed: Observation, nodes: Sequence[int]) -> Finding:
+    """Refuse to promote a learner that lags by many entries, and warn of one that may lag by much data."""
+    joining = [node for node in nodes if node not in observed.membership.voters]
+    required = f"at most {LAG_MAX} entries behind, and receiving entries"
+    if lags := {node: lag for node in joining if (lag := observed.why_behind(node, LAG_MAX))}:
+        return finding("target-caught-up", False, "; ".join(lags.values()), required, hint=for_lagging(observed, lags))
+    if lacking := [node for node in joining if observed.lacks_membership(node)]:
+        measured = f"{node_list(lacking, 'is', 'are')} still receiving older entries, for which writes may have to wait"
+        return warning("target-caught-up", measured, "every entry up to the last change of members")
+    return finding("target-caught-up", True, f"{node_list(nodes, 'has', 'have')} caught up", required)
 
 
 def demote(session: Session, observed: Observation, node: int) -> Action:

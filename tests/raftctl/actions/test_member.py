@@ -93,6 +93,12 @@ def test_an_addition_times_out_if_the_node_rejects_its_snapshot(cluster, raftctl
     raftctl("member add 127.0.0.1:9104 --yes", code=7)
 
 
+def test_a_promotion_warns_of_a_learner_that_lacks_a_few_old_entries(cluster, raftctl):
+    cluster.add_learner()
+    cluster.target(4).update(matching=log_id(0), lag=100)
+    assert "target-caught-up" in raftctl("member promote 4 --yes").err
+
+
 def test_a_learner_is_removed_with_a_yes(cluster, raftctl):
     cluster.add_learner()
 
