@@ -45,26 +45,29 @@ def enough_space(observed: Observation, target: int, *, discards: bool = False, 
 def space_on_new_member(observed: Observation, status: NodeStatus | None) -> Finding:
     """Check that the leader's data fits on a node that joins, and warn unless the node's reserve fits too.
 
-    A node that is a member already may hold a part of the data, so it is never refused.
+    A node that is a member already may hold a part of the data, so it is never refused. Neither is a node with
+    0 bytes free, because a disk that reports no size looks the same.
     """
     source = observed.leader
-    if source is None or status is None or not status.free_bytes:  # a disk that reports no size has 0 bytes free
+    if source is None or status is None or status.free_bytes is None:
         return SPACE_UNKNOWN
     node = status.node_id
     free = status.free_bytes
     is_in_memory = status.kv is not None and status.reports_file_size and not status.file_bytes
+    received = _received_bytes(source, status)
     if observed.has_caught_up(node, math.inf):
-        received, database = 0, 0
+        received = needed = 0
     elif is_in_memory:
-        received, database = _snapshot_bytes(source), 0
-    else:
-        received, database = _received_bytes(source, status), _database_bytes(source)
-    needed = max(received, database + min(database, BULK_RESERVE_BYTES))  # as in `bulk_space.require_space`
+        received = needed = _snapshot_bytes(source)
+    elif source.sends_file_to(status):
+        needed = received + min(received, BULK_RESERVE_BYTES)  # as in `bulk_space.require_space`
+    else:  # a database that is built from a snapshot lacks the unused pages of the leader's file
+        needed = min(received, 2 * _snapshot_bytes(source))
     with_reserve = received + max(SPACE_RESERVE_BYTES, _reserve_bytes(source, status))
     measured = f"{human_bytes(free)} free on node {node}"
     if free < needed:
         refusal = _space(False, f"{measured}, too little for the data", needed, _to_free(node, with_reserve - free))
-        return refusal.as_warning() if node in observed.membership.members else refusal
+        return refusal.as_warning() if node in observed.membership.members or not free else refusal
     if free < with_reserve:
         return _reserve_warning(measured, with_reserve)
     return _space(True, measured, with_reserve)

@@ -260,7 +260,7 @@ FAULTS = (
         3,
         "small spare: replace-node",
         "`replace-node` moves a voter to a disk without space for the reserve, and does not warn",
-        ("checks.space_rules", "if source is None or status is None or not status.free_bytes:", "if True:"),
+        ("checks.space_rules", "if source is None or status is None or status.free_bytes is None:", "if True:"),
     ),
 )
 

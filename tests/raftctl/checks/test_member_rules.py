@@ -470,7 +470,7 @@ def test_a_rebuild_warns_if_the_reserve_will_not_fit(missing, verdict):
         "the reserve does not fit": (FILE + SPACE_RESERVE_BYTES - 1, None, "warn"),
         "the transfer just fits": (FILE + BULK_RESERVE_BYTES, None, "warn"),
         "the transfer does not fit": (FILE + BULK_RESERVE_BYTES - 1, None, "fail"),
-        "the disk reports no size": (0, None, "ok"),
+        "the disk is full, or reports no size": (0, None, "warn"),
         "a member that has a part of the data": (FILE, "snapshot", "warn"),
         "a member that has all data": (SPACE_RESERVE_BYTES, "replicate", "ok"),
     },
@@ -486,6 +486,12 @@ def test_a_new_member_needs_space_for_the_data_and_should_have_its_reserve(free,
 @pytest.mark.parametrize(("free", "verdict"), [(FILE, "ok"), (STORE["bytes"], "fail")])
 def test_a_new_member_with_the_store_in_memory_needs_space_only_for_a_snapshot(free, verdict):
     own = {1: CHECKPOINT | {"kv": STORE, "version": "0.8.0"}, 4: {"free_bytes": free, "kv": {}, "version": "0.8.0"}}
+    assert space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
+
+
+@pytest.mark.parametrize(("free", "verdict"), [(2 * ROWS, "warn"), (2 * ROWS - 1, "fail")])
+def test_unused_pages_of_the_leader_refuse_no_member_that_gets_rows(free, verdict):
+    own = {1: {"kv": STORE, "version": "0.8.0"}, 4: {"free_bytes": free, "kv": {"file_bytes": 28672}, "version": "0.8.0"}}
     assert space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
 
 
