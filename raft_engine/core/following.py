@@ -255,6 +255,7 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
     meta = event.meta
     upto = meta.last_log_id
     state.installing = None
+    state.keeps_log = False  # this snapshot answers the waiting requests, and the log that they would keep is gone
     if state.log.has(upto):
         state.log.purge(upto)  # the entries after the snapshot stay (rule 4)
         out.push(PurgeLog(state.next_io(), upto))

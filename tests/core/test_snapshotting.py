@@ -8,7 +8,7 @@ import pytest
 from raft_engine.config import Config
 from raft_engine.core.commands import BuildSnapshot, PurgeLog
 from raft_engine.core.engine import Engine
-from raft_engine.core.events import Applied, SnapshotBuilt, SnapshotRequested, Ticked
+from raft_engine.core.events import Applied, SnapshotBuilt, SnapshotInstalled, SnapshotRequested, Ticked
 from raft_engine.core.log_sizes import LogSizes
 from raft_engine.core.snapshotting import PAUSE_PER_BUILD
 from raft_engine.core.state import Restored
@@ -117,6 +117,15 @@ def test_a_request_during_a_build_keeps_the_log_after_both_builds():
     node.state.building_snapshot = True
     keeping_log(node)
     assert [purges(node.do(SnapshotBuilt(meta(3, index)))) for index in (4, 5, 5)] == [False, False, True]
+
+
+def test_a_request_that_an_installation_answers_keeps_no_later_log():
+    node = node_with()
+    node.state.installing = meta(3, 6)
+    keeping_log(node).do(SnapshotInstalled(meta(3, 6)))
+    node.state.committed = node.state.apply_submitted = 8
+    node.state.applied = at(3, 8)
+    assert purges(node.do(SnapshotBuilt(meta(3, 8))))
 
 
 def test_a_purge_that_waited_for_a_target_does_not_take_the_kept_log():
