@@ -127,7 +127,7 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
 
 def _removal_alarm(me: NodeId, circumstance: str) -> Alarm:
     detail = f"node {me} was removed from the cluster, {circumstance}"
-    hint = Hint("stop the node", run("to bring it back", "raftctl member add HOST"))
+    hint = Hint("stop the node", run("to bring it back", "raftctl member add HOST --voter"))
     return Alarm("removed", detail, hint, me)
 
 

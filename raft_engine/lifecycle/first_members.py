@@ -177,7 +177,7 @@ class FirstMembers:
         if is_new:
             address = self.address()
             hint = Hint(
-                hints.run("", "raftctl member add", f"{me}={address.raft},{address.management}"),
+                hints.run("", "raftctl member add", f"{me}={address.raft},{address.management}", "--voter"),
                 hints.run("if it was a member", "raftctl rejoin-node", me),
             )
         else:

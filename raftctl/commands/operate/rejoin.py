@@ -94,6 +94,7 @@ def _check_known(observed: Observation, node: int) -> None:
     if members and node not in members and observed.report(node) is None:
         message = f"node {node} is not a member of cluster {observed.cluster}, and no endpoint has this id"
         add = Advice(
-            "to bring back a removed node, start it with an empty data directory, then", Command("member add", HOST)
+            "to bring back a removed node, start it with an empty data directory, then",
+            Command("member add", HOST, voter=True),
         )
         raise CtlError("not_found_here", message, hint=Advice(are("member", members), "" if observed.is_etcd else add))

@@ -197,4 +197,4 @@ def test_the_hint_of_a_failed_engine_is_the_fix_of_doctor(cluster, raftctl):
 
 
 def test_a_removed_node_without_an_endpoint_is_to_be_added(cluster, raftctl):
-    assert "raftctl member add HOST" in advised(raftctl("rejoin-node 7 -o json", code=13).error)
+    assert "raftctl member add HOST --voter" in advised(raftctl("rejoin-node 7 -o json", code=13).error)
