@@ -178,13 +178,18 @@ class Saver:
         removed = [] if target is None else self._plan_deletions(target, observed, keep, forget)
         node = self._choose_node(observed) if self._session.flags.dry_run else self._node
         of_node = f" of node {node}" if node else ""
+        snapshot_steps = [
+            f"node {node} takes a snapshot, and then purges its log by its settings"
+            for status in observed.statuses
+            if status.node_id == node and not status.streams_backups and not observed.is_etcd
+        ]
         return SavePlan(
             name="save_backup",
             what=f"save a backup{of_node} to {printable(written)}",
             cluster=observed.cluster,
             tier=Tier.MILD,  # the command runs unattended, and deletes files only after a verified backup
             node=node,
-            steps=[f"then delete {printable(str(path))}" for path in removed],
+            steps=[*snapshot_steps, *(f"then delete {printable(str(path))}" for path in removed)],
             details={"path": written, "removed": [str(path) for path in removed]},
             keep=keep,
             forget=forget,

@@ -555,3 +555,9 @@ def test_a_damaged_download_is_removed_and_freed_on_the_node(raftctl, served, tm
     served.data = served.data[:-100] + bytes(100)
     raftctl(f"backup save {tmp_path}/x", code=14)
     assert (list(tmp_path.glob("x*")), served.freed) == ([], ["7"])
+
+
+@pytest.mark.parametrize(("store", "purges"), [({"keys": 1}, False), (None, True)], ids=["keys", "application"])
+def test_the_plan_names_the_purge_that_follows_a_snapshot(cluster, raftctl, tmp_path, store, purges):
+    cluster.nodes[2]["kv"] = store
+    assert ("purges its log" in raftctl(f"backup save {tmp_path} --node 2 --dry-run").out) == purges
