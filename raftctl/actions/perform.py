@@ -28,7 +28,7 @@ from raftctl.actions.roles import ROLES, check_role
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, enforce, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
@@ -47,8 +47,6 @@ _OF_THE_CLUSTER: Final = frozenset(
 """The actions whose result is about the whole cluster, whichever node replied."""
 _FAILURES_OF_ONE_NODE: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.REFUSED, ExitCode.DEGRADED, ExitCode.MISMATCH})
 """The failures that say nothing about the other nodes."""
-_NO_NODE: Final = 0
-"""Stands in where a node id is required, but a plan names no node."""
 
 
 def approve(session: Session, *plans: Plan) -> bool:
@@ -110,7 +108,7 @@ def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
     if role is None or last_poll is None:
         return
     # `view` is the status of the leader or, without a leader, of the node with the latest membership.
-    default_node = last_poll.view.node_id if last_poll.view else _NO_NODE
+    default_node = last_poll.view.node_id if last_poll.view else NO_NODE
     acting = {plan.node or default_node for plan in plans}
     answering = [node for node in sorted(acting) if last_poll.status(node) is not None]
     check_role(session, role, answering, plans[0].what)
@@ -223,7 +221,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
     """Ask for one confirmation that covers all plans. The plans are of the same kind."""
     gravest = _gravest(plans)
-    other_nodes = [plan.node or _NO_NODE for plan in plans if plan is not gravest]
+    other_nodes = [plan.node or NO_NODE for plan in plans if plan is not gravest]
     question = gravest.what
     if other_nodes:
         question += f", and do the same on {node_list(other_nodes)}"
@@ -343,12 +341,12 @@ def _send(session: Session, action: Action) -> _Sent:
         if not error.outcome_unknown:
             raise
         session.output.note(f"{error.message}; checking whether it took effect")
-        return _Sent(action, action.reply(action.node or _NO_NODE, error.message, changed=True), is_reply_lost=True)
+        return _Sent(action, action.reply(action.node or NO_NODE, error.message, changed=True), is_reply_lost=True)
 
 
 def _await_with_progress(session: Session, waiting: Sequence[_Sent], results: list[ActionReply]) -> None:
     """Await the effects, with a progress bar if a node has to catch up."""
-    needs_bar = _node_catching_up(waiting) != _NO_NODE
+    needs_bar = _node_catching_up(waiting) != NO_NODE
     if not needs_bar:
         _await_effects(session, waiting, results, bar=None)
         return
@@ -357,8 +355,8 @@ def _await_with_progress(session: Session, waiting: Sequence[_Sent], results: li
 
 
 def _node_catching_up(waiting: Sequence[_Sent]) -> int:
-    """Return the node whose progress the bar shows, or `_NO_NODE`."""
-    return waiting[0].action.catches_up or _NO_NODE
+    """Return the node whose progress the bar shows, or `NO_NODE`."""
+    return waiting[0].action.catches_up or NO_NODE
 
 
 def _await_effects(session: Session, sent: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:

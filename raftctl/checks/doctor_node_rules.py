@@ -42,7 +42,7 @@ from raftctl.checks.recovery_advice import (
 from raftctl.checks.space_rules import fits_only_without_old_data
 from raftctl.cluster import pods
 from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index_of
-from raftctl.cluster.observation import Absence, NodeReport, Observation
+from raftctl.cluster.observation import NO_NODE, Absence, NodeReport, Observation
 from raftctl.cluster.sites import site_among, site_of
 from raftctl.cluster.states import Flow, Role
 from raftctl.config.endpoint_url import ENDPOINT_HINT, host_and_port
@@ -53,8 +53,6 @@ ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000
 """The limit is twenty times the engine's default. A restart applies all entries since the snapshot again."""
 PURGEABLE_ENTRIES_MAX: Final = 1_000_000
 """The most log entries that a node may keep although a snapshot covers them."""
-_NO_NODE: Final = 0
-"""An id that no node has. It stands in for an unknown id."""
 _WAIT: Final = Command("health", wait=True)
 _OF_CERTIFICATES: Final = frozenset({"certificate_expires", "certificate_expired", "tls_not_required"})
 """Alarms whose cause the rules about TLS report."""
@@ -136,7 +134,7 @@ def _to_reach_pod(facts: DoctorInput, node: NodeReport, pod: pods.Pod) -> _Fixes
 
 
 def _answers_only_leader(facts: DoctorInput, node: NodeReport) -> bool:
-    return facts.now.answers_only_leader(node.node_id or _NO_NODE)
+    return facts.now.answers_only_leader(node.node_id or NO_NODE)
 
 
 def _if_moved(facts: DoctorInput, node: NodeReport) -> Advice:
@@ -567,7 +565,7 @@ def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> boo
         return facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)
     if alarm.code in _OF_INCARNATION:  # `life`, and `one-cluster` or `one-node-per-id` for a misplaced node
         waits_to_be_added = alarm.code == "not_added" and status in waiting_nodes(facts.now)
-        return waits_to_be_added or _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or _NO_NODE)
+        return waits_to_be_added or _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or NO_NODE)
     return False
 
 

@@ -41,14 +41,12 @@ from raftctl.checks.recovery_advice import (
 from raftctl.checks.space_rules import SPACE_UNKNOWN, enough_space
 from raftctl.cluster.majority import in_every_majority, majority
 from raftctl.cluster.models import NodeStatus
-from raftctl.cluster.observation import Absence, Observation
+from raftctl.cluster.observation import NO_NODE, Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import listed, node_list
 
 _SAME_NODE: Final = "reachable, expected incarnation, no acknowledged entry missing"
 _BLANK_VOTER: Final = "a voter with a new, empty data directory"
-_NO_NODE: Final = 0
-"""An id that no node has. With it as the target, `no_lock` checks only the lock."""
 
 
 def rejoin_rules(
@@ -85,7 +83,7 @@ def rules_to_start(observed: Observation, target: int, lock_holder: LockHolder |
     """Return the rules for starting a node in order to rebuild it: those that can be checked while the node is down."""
     needing_the_node = {"identity", "space", "no-lock"}
     rules = [one for one in rejoin_rules(observed, target, None) if one.rule not in needing_the_node]
-    lock_only = no_lock(observed, _NO_NODE, lock_holder)
+    lock_only = no_lock(observed, NO_NODE, lock_holder)
     return [*rules, SPACE_UNKNOWN, lock_only]
 
 

@@ -39,6 +39,8 @@ from raftctl.cluster.states import Flow, Role, State
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import human_ms, listed
 
+NO_NODE: Final = 0
+"""An id that no node has. It stands in for an unknown id, and for the target of a rule that excuses no node."""
 ALL_NODES: Final[Container[int]] = range(1 << 64)
 """Contains every node id, and 0 for an endpoint without a known id.
 

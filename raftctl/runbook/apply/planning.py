@@ -31,7 +31,7 @@ from raftctl.advice import NODE, Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_overrides
 from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering
 from raftctl.checks.trigger_rules import ended_drains
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_notes import NOWHERE
 from raftctl.errors import CtlError
@@ -41,7 +41,7 @@ from raftctl.runbook.apply.idle import how_to_force, may_return, stops_no_voter
 from raftctl.runbook.apply.removals import LostTokens, Removals
 from raftctl.runbook.apply.replaced import differences_in, no_downgrade, settings_known
 from raftctl.runbook.apply.strays import Strays, decide, how_to_decide, revocations
-from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart, restart_order
+from raftctl.runbook.builtin.rolling_restart import RestartParams, RestartState, RollingRestart, restart_order
 from raftctl.runbook.framework import Plan
 from raftctl.session import Session
 from raftctl.text import listed, node_list, printable

@@ -32,13 +32,12 @@ from raftctl.checks.member_rules import (
 from raftctl.checks.rejoin_rules import voters_have_quorum
 from raftctl.checks.trigger_rules import check_member
 from raftctl.cluster.models import Address
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.rejoin import rollback_note
-from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -26,7 +26,7 @@ from raftctl.checks.member_rules import config_settled, no_lock, no_other_recove
 from raftctl.checks.rejoin_rules import quorum_stays
 from raftctl.checks.trigger_rules import check_member, ended_drains
 from raftctl.cluster.models import EngineRun
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.cluster.sites import site_among
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -38,9 +38,6 @@ from raftctl.runbook.steps.leadership import hand_over, wait_for_writes
 from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy, why_gone
 from raftctl.session import Session
 from raftctl.text import are, counted, node_list
-
-NO_NODE: Final = 0
-"""A node id that matches no node, for rules that take a node to exclude."""
 
 
 class RestartParams(msgspec.Struct, frozen=True, kw_only=True):

@@ -22,10 +22,9 @@ from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.client.parallel import ask_each
 from raftctl.cluster.models import DigestReply
-from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.observation import ALL_NODES, NO_NODE, Observation
 from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
-from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.etcd.machine import EtcdState
 from raftctl.runbook.etcd.patience import while_progressing
 from raftctl.runbook.framework import Run

@@ -19,9 +19,8 @@ from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import index_of
-from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.observation import ALL_NODES, NO_NODE, Observation
 from raftctl.runbook.builtin.rolling_restart import (
-    NO_NODE,
     RollingRestart,
     stopped_node_first,
 )

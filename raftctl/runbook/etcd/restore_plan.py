@@ -26,8 +26,7 @@ from raftctl.client.etcd.messages import Location, Member
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import call_all
-from raftctl.cluster.observation import Observation
-from raftctl.runbook.builtin.rolling_restart import NO_NODE
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL, Etcdutl
 from raftctl.runbook.etcd.machine import CONNECT_S, EtcdState, Machine, check_machines, drivers_work, locate
 from raftctl.runbook.etcd.machine_report import LOG_BYTES, Needs

@@ -24,12 +24,12 @@ from raftctl.advice import Command, Placeholder
 from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
 from raftctl.checks.member_rules import config_settled, no_lock, one_leader
 from raftctl.checks.trigger_rules import ended_drains
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.config.durations import parse_duration
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.drain import drain, set_campaigns, undrain
-from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart
+from raftctl.runbook.builtin.rolling_restart import RestartParams, RestartState, RollingRestart
 from raftctl.runbook.drivers.command import run_users_command
 from raftctl.runbook.drivers.interface import is_up
 from raftctl.runbook.drivers.selection import check_driver
