@@ -37,7 +37,16 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress, Stage
 from raftctl.advice import Advice, Command
-from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, held_lock, unknown, with_overrides
+from raftctl.checks.findings import (
+    Finding,
+    LockHolder,
+    Verdict,
+    finding,
+    held_lock,
+    unknown,
+    with_applicable_overrides,
+    with_overrides,
+)
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.runs import command_of
 from raftctl.cluster.models import NodeStatus
@@ -233,7 +242,7 @@ def _finishing_plan(
     return Plan(
         cluster=observed.cluster,
         what=printable(f"finish {what} on cluster {observed.cluster}"),
-        findings=_with_applicable_overrides(findings, session.flags.override),
+        findings=with_applicable_overrides(findings, session.flags.override),
         steps=sentences(remaining, undo=progress.undoing),
         notes=[printable(f"{holder.operator} started it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
@@ -245,12 +254,6 @@ def _findings_that_still_apply(fresh: Plan | None, dropped: set[str]) -> list[Fi
     if fresh is None:
         return []
     return [item for item in fresh.findings if item.rule not in dropped]
-
-
-def _with_applicable_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> Sequence[Finding]:
-    """Apply `--override`, but ignore it for a rule that the plan has dropped."""
-    rules = {item.rule for item in findings}
-    return with_overrides(findings, [rule for rule in overrides if rule in rules])
 
 
 def _rules_broken_by(earlier: EarlierRun, runbook: Runbook, observed: Observation) -> set[str]:
