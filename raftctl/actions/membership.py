@@ -13,7 +13,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from raft_engine.common.limits import LAG_MAX
-from raft_engine.common.tls import with_https
 from raftctl.actions import requests
 from raftctl.actions.action import Action, same_members_as, wait_s
 from raftctl.actions.triggers import leader_of
@@ -94,9 +93,15 @@ def space_to_join(session: Session, observed: Observation, node: int, address: A
     """Return the rule `space` for a node that joins. The poll lacks such a node, so it is asked at its address."""
     if node in observed.membership.members:
         return space_on_new_member(observed, observed.status(node))
-    url = with_https(address.management) if session.settings.always_tls else address.management
-    answer = session.engine_at([url]).statuses_at([url], is_poll=True)[url]
-    return space_on_new_member(observed, answer if isinstance(answer, NodeStatus) and answer.node_id == node else None)
+    return space_on_new_member(observed, ask_joining(session, {node: address}, is_poll=True).get(node))
+
+
+def ask_joining(session: Session, addresses: Mapping[int, Address], *, is_poll: bool = False) -> dict[int, NodeStatus]:
+    """Return the status of each node that answers at its address. The nodes need not be members or endpoints."""
+    urls = {node: address.management for node, address in addresses.items()}
+    answers = session.engine.statuses_at([*urls.values()], is_poll=is_poll)
+    statuses = {url: answer for url, answer in answers.items() if isinstance(answer, NodeStatus)}
+    return {status.node_id: status for url, status in statuses.items() if urls.get(status.node_id) == url}
 
 
 def _not_a_member(observed: Observation, node: int, address: Address) -> Finding:

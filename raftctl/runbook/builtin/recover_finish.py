@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from raftctl.actions.membership import space_to_join
+from raftctl.actions.membership import ask_joining, space_to_join
 from raftctl.advice import Advice, Command, EngineCommand, Labelled, Placeholder
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import no_lock, one_leader
@@ -137,7 +137,8 @@ class FinishRecovery(Runbook):
     def _rules(self, session: Session, observed: Observation) -> list[Finding]:
         """Check that no named node is in another cluster, that each one answers, and that no member lost its data."""
         nodes = sorted({self.params.first, *self.params.members})
-        statuses = {node: observed.status(node) for node in nodes} | self._ask_new_addresses(session, observed)
+        not_polled = {node: address for node, address in self.params.members.items() if observed.report(node) is None}
+        statuses = {node: observed.status(node) for node in nodes} | ask_joining(session, not_polled)
         answers = {node: status for node, status in statuses.items() if status is not None}
         strangers = self._strangers(observed, nodes, answers)
         silent = [node for node in nodes if node not in answers and node not in strangers]
@@ -185,17 +186,6 @@ class FinishRecovery(Runbook):
                 yield warning("addresses", measured, "an unused id for each new node")
             if (space := space_to_join(session, observed, node, named)).verdict is not Verdict.OK:
                 yield space.as_warning()  # a recovery continues with the machines that there are
-
-    def _ask_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
-        """Return the status of nodes that are neither endpoints nor members yet."""
-        urls = {node: address.management for node, address in self.params.members.items() if observed.report(node) is None}
-        answers = session.engine.statuses_at(list(urls.values()))
-        statuses = {}
-        for node, url in urls.items():
-            answer = answers[url]
-            if isinstance(answer, NodeStatus) and answer.node_id == node:
-                statuses[node] = answer
-        return statuses
 
     def _pin_context(self, run: Run) -> str:
         """Pin the context to the new cluster, and return the step's summary. The step has checked its rules already."""
