@@ -17,7 +17,7 @@ from raftctl.actions import requests
 from raftctl.actions.action import Action, same_members_as, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.advice import HOST, Advice, Command, Hint, see
-from raftctl.checks.etcd.hashes import agreeing
+from raftctl.checks.etcd.hashes import outvoted
 from raftctl.checks.findings import Finding, enforce, finding, unknown, warning
 from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
 from raftctl.checks.limits import tolerates
@@ -29,7 +29,7 @@ from raftctl.client.links import with_links_for_handover
 from raftctl.client.progress import await_last_entry
 from raftctl.cluster.headway import Headway
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import ActionReply, Address, DigestReply, Expect, Membership, NodeStatus
+from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.quorum import Count, count
 from raftctl.cluster.states import Role
@@ -273,17 +273,9 @@ def _rules_of_removal(session: Session, observed: Observation, nodes: Sequence[i
         return []
     # The hashes can count against all remaining members of etcd only if a majority leaves.
     if observed.is_etcd and majority(len(voters)) <= len(leaving_voters) < len(voters):
-        return intact_copy(observed, nodes, _differing_members(session, observed))
+        hashes, _why_missing = session.etcd.hashes(observed, session.deadline.server_wait_s(TIMEOUT_S))
+        return intact_copy(observed, nodes, outvoted(observed, hashes))
     return intact_copy(observed, nodes)
-
-
-def _differing_members(session: Session, observed: Observation) -> list[int]:
-    """Return the voters of etcd whose hash differs from the hash of a majority, if there is such a hash."""
-    running = [node for node in observed.membership.voters if observed.runs(node)]
-    replies = session.client.digests(running, None, wait_s=session.deadline.server_wait_s(TIMEOUT_S))
-    hashes = {node: reply.digest for node, reply in replies.items() if isinstance(reply, DigestReply)}
-    confirmed = agreeing(observed, hashes)
-    return [node for node in hashes if node not in confirmed] if confirmed else []
 
 
 def _after_removal(session: Session, observed: Observation, nodes: Sequence[int]) -> list[str]:

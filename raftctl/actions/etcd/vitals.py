@@ -12,7 +12,7 @@ from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.tls import read_credentials
 from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.checks.etcd.doctor import is_nearly_full
-from raftctl.checks.etcd.hashes import agreeing, is_in_doubt, is_worth_hashing
+from raftctl.checks.etcd.hashes import is_in_doubt, is_worth_hashing, outvoted
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.http_types import Tls
 from raftctl.client.listening import accepts_connections
@@ -84,9 +84,8 @@ def _peer_urls(session: Session, nodes: Sequence[int]) -> dict[int, PeerUrl]:
 
 def _only_differing(observed: Observation, hashes: dict[int, str]) -> int | None:
     """Return the member whose hash differs from that of a majority, if there is exactly one."""
-    confirmed = agreeing(observed, hashes)
-    differing = [node for node in hashes if node not in confirmed]
-    return differing[0] if confirmed and len(differing) == 1 else None
+    differing = outvoted(observed, hashes)
+    return differing[0] if len(differing) == 1 else None
 
 
 def _is_full_and_compacted(client: EtcdClient, observed: Observation) -> bool:
