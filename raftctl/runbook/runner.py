@@ -286,10 +286,14 @@ def approve(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> 
         _check_not_too_soon(session, runbook, planned.observed)
         cluster_run = current_run(session, planned.observed)
 
+    run = _run_without_journal(session, runbook, planned)
     if session.flags.dry_run:
-        _show_dry_run(session, runbook, planned, cluster_run)
+        _present_plan(run, planned, cluster_run)
         return None
-    _confirm(session, runbook, planned, cluster_run)
+    _check_role(session, runbook, planned.observed, planned.plan.what)
+    _present_plan(run, planned, cluster_run)
+    warn_of(session, planned.plan.findings)
+    _get_confirmation(run, planned.plan)
     return planned
 
 
@@ -299,34 +303,20 @@ def _check_not_too_soon(session: Session, runbook: Runbook, observed: Observatio
         raise CtlError("refused", why, unchanged=True, hint=Advice("then", runbook.command))
 
 
-def _show_dry_run(session: Session, runbook: Runbook, planned: Planned, cluster_run: RunSummary | None) -> None:
-    """Print the plan, and then raise the error that would refuse a real run, if there is one.
-
-    The plan is the result of a dry run, so it is printed even for a caller who lacks the role.
-    """
-    plan = _with_broken_tools(_run_without_journal(session, runbook, planned), planned.plan)
-    error = refusal(plan.findings, plan.what)
-    if error is None:
-        _warn_of_stopped_run(session, planned, cluster_run)
-    show_plan(session, runbook, plan)
-    _check_role(session, runbook, planned.observed, plan.what)
-    if error is not None:
-        raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, cluster_run)
-
-
-def _confirm(session: Session, runbook: Runbook, planned: Planned, cluster_run: RunSummary | None) -> None:
-    """Check the caller's role, announce the plan, and get it confirmed. Raise the refusal if a rule fails."""
-    _check_role(session, runbook, planned.observed, planned.plan.what)
-    run = _run_without_journal(session, runbook, planned)
+def _present_plan(run: Run, planned: Planned, cluster_run: RunSummary | None) -> None:
+    """Try the tools, and print the plan. Then raise the refusal if a rule fails."""
+    session = run.session
     plan = _with_broken_tools(run, planned.plan)
     error = refusal(plan.findings, plan.what)
     if error is None:
         _warn_of_stopped_run(session, planned, cluster_run)
-    announce_plan(session, plan)
+    if session.flags.dry_run:  # the plan is the result, so it is printed even for a caller who lacks the role
+        show_plan(session, run.runbook, plan)
+        _check_role(session, run.runbook, planned.observed, plan.what)
+    else:
+        announce_plan(session, plan)
     if error is not None:
         raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, cluster_run)
-    warn_of(session, plan.findings)
-    _get_confirmation(run, plan)
 
 
 def _get_confirmation(run: Run, plan: Plan) -> None:
