@@ -9,6 +9,7 @@ Source: RFC 8305 (happy eyeballs).
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -87,8 +88,11 @@ class Members(Endpoints):
         Raises:
             CtlError: The last URL of the round has failed its probe.
         """
-        if len(self.urls) == 1 and not call.needs_leader:
-            return self.urls[0]  # there is no choice, and a stale read is meant for this node
+        if len(self.urls) == 1:
+            if not call.needs_leader:
+                return self.urls[0]  # there is no choice, and a stale read is meant for this node
+            if not self._probed_at and not call.attempts:
+                self._probe_only_endpoint(call, retries)
         with contextlib.suppress(RuntimeError):  # no thread can be started, as at a limit on tasks
             self._probe_until_one_answers(call, retries)
         ranked = self._untried(call, retries)
@@ -96,6 +100,15 @@ class Members(Endpoints):
         for overtaken in ranked[: ranked.index(best)]:
             self.move_to_end(overtaken)
         return best
+
+    def _probe_only_endpoint(self, call: Call, retries: Retries) -> None:
+        """Ask for the leader. An answer does not count toward `--timeout`, which may allow for only one round trip."""
+        call.endpoint = self.urls[0]
+        begun = self._now()
+        with self._http.deadline.aside(math.inf):
+            if error := self._probe(call.endpoint, retries.ends_at - begun):
+                raise error
+        retries.ends_at += self._now() - begun
 
     def _untried(self, call: Call, retries: Retries) -> list[str]:
         untried = [url for url in self.urls if url not in retries.tried] or self.urls
@@ -161,8 +174,8 @@ class Members(Endpoints):
         self._reached_at[status.node_id] = url
         self._advertised_by[status.advertised.management.rstrip("/")] = status.node_id
         newest = self._newest.get(self._identity.id, status)
-        if status.leader and status.term >= newest.term:
-            self.leader = status.leader
+        if status.term >= newest.term and (status.leader or url == self._reached_at.get(self.leader)):
+            self.leader = status.leader or 0  # a request that names a dead leader never passes a balancer
         if status.membership.order >= newest.membership.order:
             before = set(self.homes.values())
             self._newest[self._identity.id] = status

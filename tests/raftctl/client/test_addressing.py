@@ -14,6 +14,8 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.config.warning import warnings_to
 from raftctl.errors import CtlError
+from raftctl.keys.engine_client import EngineClient
+from raftctl.keys.retries import Call
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import node_of, problem, url
 
@@ -80,7 +82,7 @@ def behind(cluster, monkeypatch):
         request.url = request.url.copy_with(port=httpx.URL(url(node)).port)
         if request.headers.get("x-raft-node", str(node)) != str(node):
             reply = problem(409, "other_node")
-        elif request.url.path.startswith("/v1/kv") and node != cluster.leader:
+        elif request.url.path.startswith("/v1/kv") and cluster.leader not in {node, None}:
             reply = problem(421, "not_leader", leader={"id": cluster.leader, "management": url(cluster.leader)})
         else:
             reply = answer(request)
@@ -119,6 +121,17 @@ def test_writes_meet_the_leader_behind_a_balancer(cluster, raftctl, behind):
     for number in range(8):
         raftctl(f"kv put k{number} v")
     assert len(cluster.keys) == 8
+
+
+@pytest.mark.slow
+def test_a_quorum_that_is_lost_behind_a_balancer_is_reported_as_such(cluster, behind):
+    with closing(EngineClient(Http(request_timeout_s=5.0), [url(BALANCER)])) as client:
+        client.observe()
+        behind[:] = [3]
+        cluster.lead(None)
+        with pytest.raises(CtlError) as refused:
+            client.kv_put(b"k", b"v", revision=None, create=False, call=Call(1.0))
+    assert refused.value.code == "no_leader"
 
 
 @pytest.mark.slow

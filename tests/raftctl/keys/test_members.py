@@ -130,6 +130,17 @@ def test_a_slow_leader_takes_a_write_that_is_tried_once(cluster, raftctl):
     raftctl("kv put k v --timeout 0")
 
 
+@pytest.mark.parametrize(("round_trip_s", "timeout"), [(0.6, "1s"), (1.2, "3s")])
+def test_a_distant_endpoint_needs_no_time_for_its_probe(cluster, raftctl, clock, round_trip_s, timeout):
+    def travel(request):
+        clock.sleep(min(round_trip_s, timeout_of(request)))
+        if timeout_of(request) < round_trip_s:
+            raise httpx.ReadTimeout("distant")
+
+    cluster.hooks.append(travel)
+    assert raftctl(f"kv put k v -e {url(2)} --timeout {timeout}", code=None).code == 0
+
+
 def test_nothing_goes_to_an_address_that_only_a_redirect_names(cluster, client):
     elsewhere = problem(421, "not_leader", leader={"id": 8, "management": url(8)})
     cluster.answers("/v1/kv/k", *[elsewhere] * 9, method="PUT")
