@@ -40,7 +40,7 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Reply
 from raftctl.client.parallel import ALONE_S, ParallelCalls, call_all
-from raftctl.client.replies import converted, decoded, failure
+from raftctl.client.replies import converted, decoded, failure, status_in
 from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
@@ -402,14 +402,14 @@ class Discovery:
 
     # -- for requests that no poll precedes ---------------------------------------------------------
 
-    def learn_cluster(self) -> dict[str, NodeStatus]:
+    def learn_cluster(self, *, saves: bool = True) -> dict[str, NodeStatus]:
         """Choose the cluster that most endpoints report, for a request that no poll precedes. Return their statuses.
 
         Once one endpoint has answered, the other endpoints get only a short time. The cluster is not
-        remembered if too few endpoints reported it.
+        remembered beyond this process without `saves`, or if too few endpoints reported it.
         """
         statuses, has_majority = self._ask_until_majority()
-        self._update_identity(statuses, is_sure=has_majority)
+        self._update_identity(statuses, is_sure=saves and has_majority)
         return statuses
 
     def _ask_until_majority(self) -> tuple[dict[str, NodeStatus], bool]:
@@ -421,10 +421,10 @@ class Discovery:
         statuses: dict[str, NodeStatus] = {}
         while (arrival := asking.next(ALONE_S if statuses else None)) is not None:
             url, reply = arrival
-            status = _status_or_error(self._outcome_of(reply, url))
-            if isinstance(status, CtlError):
+            status = None if isinstance(reply, CtlError) else status_in(reply)  # leaves an application's signals alone
+            if status is None:
                 continue
-            statuses[url] = status
+            statuses[url] = self._with_schemes_in_use(status)
             ids = [one.cluster_id for one in statuses.values()]
             if 2 * ids.count(status.cluster_id) > len(self.endpoints):
                 return statuses, True

@@ -15,7 +15,7 @@ from raftctl.keys.following import Follower, Update
 from raftctl.keys.retries import Call
 from raftctl.keys.tasks import AsyncioDriver
 from raftctl.keys.turns import in_turn, pages_in_turn
-from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_list, as_text, check_seconds
 
 
 class AsyncKeys(BaseKeys):
@@ -115,7 +115,7 @@ class AsyncKeys(BaseKeys):
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
             OutcomeUnknown: The batch may have taken effect.
         """
-        operations = list(operations)  # before the turn, because a generator may make calls
+        operations = as_list(operations)
         with public_errors():
             async with self._in_turn(timeout_s) as call:
                 return await self._store.batch(operations, call)

@@ -6,6 +6,7 @@ import contextlib
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import ClassVar, Self
 
@@ -15,10 +16,13 @@ from raft_engine.common.net.endpoint_urls import endpoint_urls
 from raft_engine.errors import ConfigError
 from raftctl.client.access import Access, FromFiles
 from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.client.discovery import Discovery
+from raftctl.client.http import Http
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import LoadedTls, load_tls
 from raftctl.config.access_file import read_access
 from raftctl.config.settings import Engine, Flags, Settings, one_token
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.keys.calls import Caller
 from raftctl.keys.driver import Driver
@@ -54,8 +58,8 @@ class BaseKeys:
         urls = _urls(endpoints, has_secret=has_token and not insecure_allow_plaintext)
         with public_errors():
             token = None if token is None else one_token(token, "token")
-        files = Tls(_absolute(ca_file), _absolute(cert_file), _absolute(key_file))
-        self._set_up(urls, Access.of(files, token, _absolute(token_file)), timeout_s)
+        files = Tls(_absolute(ca_file, "ca_file"), _absolute(cert_file, "cert_file"), _absolute(key_file, "key_file"))
+        self._set_up(urls, Access.of(files, token, _absolute(token_file, "token_file")), timeout_s)
 
     @classmethod
     def from_access_file(cls, path: str | Path, *, timeout_s: float = 10) -> Self:
@@ -84,7 +88,8 @@ class BaseKeys:
     def from_context(cls, name: str | None = None, *, timeout_s: float = 10) -> Self:
         """Return a client with the endpoints, the credentials and the cluster that raftctl would use.
 
-        If the context is bound to a cluster, the client uses no other one, except its successor after a restore or a recovery.
+        That is the cluster to which the context is bound, or else that of most endpoints at the first call. The client uses
+        no other one, except its successor after a restore or a recovery.
 
         Args:
             name: A context of raftctl. None means the current one. Variables such as `RAFTCTL_TOKEN` apply too.
@@ -99,14 +104,24 @@ class BaseKeys:
             files = Tls(_absolute(settings.cacert), _absolute(settings.cert), _absolute(settings.key))
             access = Access.of(files, settings.token, _absolute(settings.token_file_in_use))
             identity = ClusterIdentity.of_context(settings)
-            return cls.__new__(cls)._set_up(settings.endpoints, access, timeout_s, identity)  # noqa: SLF001
+            urls = settings.endpoints
+        learn = partial(_learn_cluster, urls, access, files, identity) if identity.must_be_learned(len(urls)) else None
+        return cls.__new__(cls)._set_up(urls, access, timeout_s, identity, learn)  # noqa: SLF001
 
     def _set_up(
-        self, urls: Sequence[str], access: Access, timeout_s: float, identity: ClusterIdentity | None = None
+        self,
+        urls: Sequence[str],
+        access: Access,
+        timeout_s: float,
+        identity: ClusterIdentity | None = None,
+        learn_identity: Callable[[Deadline], None] | None = None,
     ) -> Self:
         if any("/v1/kv/" in f"{url}/" for url in urls):  # a node would take the rest of each path for the key
             raise ConfigError("an endpoint includes the path /v1/kv; leave it out, as in https://10.0.0.1:9101")
-        caller = Caller(type(self)._new_driver(), Endpoints(urls), access, identity=identity or ClusterIdentity())  # noqa: SLF001
+        driver = type(self)._new_driver()  # noqa: SLF001
+        caller = Caller(
+            driver, Endpoints(urls), access, identity=identity or ClusterIdentity(), learn_identity=learn_identity
+        )
         self._store = Store(caller, _checked(timeout_s))
         return self
 
@@ -115,6 +130,13 @@ class BaseKeys:
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({sorted(self._store.urls)!r})"
+
+
+def _learn_cluster(urls: Sequence[str], access: Access, files: Tls, identity: ClusterIdentity, deadline: Deadline) -> None:
+    """Choose the cluster as a command would, but leave raftctl's files unchanged."""
+    http = Http(request_timeout_s=deadline.seconds, deadline=deadline, token=access.token.last(), tls=files)
+    with contextlib.closing(http):
+        Discovery(http, urls, identity).learn_cluster(saves=False)
 
 
 def _checked(timeout_s: float) -> float:
@@ -133,8 +155,10 @@ def _urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[str]:
         raise TypeError("endpoints must be a str, or a list of str") from None
 
 
-def _absolute(path: str | Path | None) -> Path | None:
-    """Return a path that stays valid if the program changes its directory."""
+def _absolute(path: str | Path | None, name: str = "path") -> Path | None:
+    """Return a path that stays valid if the program changes its directory. `name` is that of the argument."""
+    if not isinstance(path, str | os.PathLike | None):
+        raise TypeError(f"{name} must be a str or a Path, not {type(path).__name__}")
     return None if path is None else Path(path).absolute()
 
 

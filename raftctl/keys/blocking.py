@@ -15,7 +15,7 @@ from raftctl.keys.following import Follower, Updates
 from raftctl.keys.retries import Call
 from raftctl.keys.threads import ThreadDriver, entered, iterate, run
 from raftctl.keys.turns import in_turn, pages_in_turn
-from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_list, as_text, check_seconds
 
 
 class Keys(BaseKeys):
@@ -129,7 +129,7 @@ class Keys(BaseKeys):
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
             OutcomeUnknown: The batch may have taken effect.
         """
-        operations = list(operations)  # before the turn, because a generator may make calls
+        operations = as_list(operations)
         with public_errors(), self._in_turn(timeout_s) as call:
             return run(self._store.batch(operations, call))
 

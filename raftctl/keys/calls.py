@@ -16,6 +16,7 @@ import math
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
 from http import HTTPStatus
 from typing import Final, Generic, TypeVar
 
@@ -31,6 +32,7 @@ from raftctl.client.replies import code_of, failure, require_endpoint, require_e
 from raftctl.client.tls import explained
 from raftctl.client.transport import Attempt, NoReplyError, NotSentError
 from raftctl.cluster.models import NodeStatus
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, ExitCode, or_error
 from raftctl.keys.driver import Driver
 from raftctl.keys.endpoints import Endpoints
@@ -42,6 +44,7 @@ T = TypeVar("T")
 POSITION_AGE_MAX_S: Final = 10.0
 """After this time without a reply, a write first asks for the present revision. An old one would make retries look late."""
 _PAUSE_MIN_S: Final = 0.001
+_IDENTITY_POLL_S: Final = 0.01
 _STATUS: Final = "/v1/status"
 
 
@@ -73,6 +76,7 @@ class Caller:
     Args:
         attempt_s: The time for one attempt, after which another endpoint is tried.
         identity: The cluster for calls that name none. If its id is empty, any cluster may serve them.
+        learn_identity: Asks the endpoints for their cluster, and blocks until the deadline at the latest.
         saves_identity: Whether a context is bound to the successor of its cluster beyond this process.
         write_headers: Further headers of every change, for the audit log.
         timeout_option: The name of the timeout in messages.
@@ -85,11 +89,13 @@ class Caller:
     _: KW_ONLY
     attempt_s: float = 2.0
     identity: ClusterIdentity = field(default_factory=ClusterIdentity)
+    learn_identity: Callable[[Deadline], None] | None = None
     saves_identity: bool = False
     write_headers: Mapping[str, str] = field(default_factory=dict)
     timeout_option: str = "timeout_s"
     read_only: bool = False
     verbose: bool = False
+    _learns_until: float = field(default=-math.inf, init=False)
 
     async def ask(self, request: Request[T], call: Call) -> T:
         """Return the result of a request.
@@ -103,8 +109,7 @@ class Caller:
             call.request_id = os.urandom(16).hex()
         retries = Retries(call, self.driver.now(), self.attempt_s, request.wait_s or 0.0)
         while True:
-            if (division := or_error(self.identity.check_is_one)) is not None:
-                raise retries.final(division)
+            await self._identify_cluster(retries)
             access_version = self.access.refresh()
             call.sent_at = self.driver.now()
             try:
@@ -122,6 +127,25 @@ class Caller:
                 if not has_new_credentials:
                     await self._prepare_retry(call.endpoint, error, call, retries)
 
+    async def _identify_cluster(self, retries: Retries) -> None:
+        """Raise if the endpoints are divided. Endpoints that serve keys but hide their status are not asked for it again."""
+        if self.learn_identity is not None and not self.identity.id and not self.endpoints.have_worked:
+            await self._learn_or_wait(self.learn_identity, retries)
+        if (division := or_error(self.identity.check_is_one)) is not None:
+            raise retries.final(division)
+
+    async def _learn_or_wait(self, learn: Callable[[Deadline], None], retries: Retries) -> None:
+        """Let only one call of a burst ask. The others poll, because no lock suits threads, loops and forks alike."""
+        begun = self.driver.now()
+        within_s = min(2 * retries.attempt_s, (retries.ends_at - begun) / 2)
+        if begun >= self._learns_until:
+            self._learns_until = begun + within_s
+            with contextlib.suppress(RuntimeError):  # no thread can be started, as at the interpreter's exit
+                await self.driver.run_blocking(partial(learn, Deadline(within_s)))
+            self._learns_until = -math.inf
+        while not self.identity.id and self.driver.now() < min(self._learns_until, begun + within_s):
+            await self.driver.sleep(_IDENTITY_POLL_S)
+
     async def _prepare_retry(self, url: str, error: CtlError, call: Call, retries: Retries) -> None:
         """Turn away from an endpoint that has failed, and wait for the next attempt. Raise if there is none."""
         driver = self.driver
@@ -130,8 +154,7 @@ class Caller:
             self.endpoints.move_to_end(url)
             driver.disconnect(url)
         retries.note(url, error, driver.now())
-        has_ever_worked = self.endpoints.position != Position()
-        if not has_ever_worked and not call.undecided and retries.distrusts_all(self.endpoints.urls):
+        if not self.endpoints.have_worked and not call.undecided and retries.distrusts_all(self.endpoints.urls):
             retries.distrust_count += 1
             if call.once or retries.distrust_count >= BALANCER_TRIES:
                 raise error  # this is a mistake in the settings, and not a renewal in progress

@@ -7,7 +7,7 @@ of suspending, so its coroutines run to their end without an event loop.
 from __future__ import annotations
 
 import math
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
 from raftctl.client.http_types import Reply
@@ -56,13 +56,16 @@ class Driver(Protocol):
 
     def event(self) -> Event: ...
 
-    async def turns(self) -> Queue:
-        """Return the queue of the calls that share connections with the caller."""
+    async def turns(self, name: str) -> Queue:
+        """Return the queue with this name, for the calls that share connections with the caller."""
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task: ...
 
     async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` to its end, even if the caller is cancelled."""
+
+    async def run_blocking(self, work: Callable[[], None]) -> None:
+        """Call a function that blocks, without holding up an event loop."""
 
     async def send(self, attempt: Attempt) -> Reply:
         """Return the reply, whatever its status. No request waits for another one.

@@ -26,6 +26,10 @@ class Endpoints:
         known, failed = self._known(), self._failed
         return [url for url in known if url not in failed] + [url for url in failed if url in known]
 
+    @property
+    def have_worked(self) -> bool:
+        return self.position != Position()
+
     def _known(self) -> list[str]:
         return self._given
 

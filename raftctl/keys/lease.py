@@ -207,7 +207,8 @@ class Lease:
                 await self._write(RELEASE_WITHIN_S)
             if self.revision is not None:
                 self._deleting.cluster = self._cluster
-                await self._store.delete(self._key, self._deleting, revision=self.revision)
+                async with in_turn(self._driver, self._deleting, "releases"):
+                    await self._store.delete(self._key, self._deleting, revision=self.revision)
         except CtlError as error:
             outcome = False if error.code == "precondition_failed" else error
         self._writing = self.revision = None

@@ -6,7 +6,7 @@ Source: docs/clients.md.
 from __future__ import annotations
 
 import copy
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
@@ -101,9 +101,8 @@ class Store:
         request = Request("DELETE", _write_path(key), _revision, _condition(revision), is_write=True, key=key)
         await self._caller.ask(request, call)
 
-    async def batch(self, operations: Iterable[Put | Delete | Check], call: Call) -> int:
+    async def batch(self, operations: Sequence[Put | Delete | Check], call: Call) -> int:
         """Carry out all operations or none, and return their revision."""
-        operations = list(operations)
         body = msgspec.json.encode({"ops": [_encoded(operation) for operation in operations]})
         _check_size("encoded batch", body, _BATCH_BYTES_MAX)
         headers = {"content-type": "application/json"}

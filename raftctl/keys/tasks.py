@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncGenerator, Coroutine
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, NamedTuple, TypeVar
 
 from raft_engine.common.system.forks import PerProcess
 from raft_engine.common.system.tasks import wait_set
+from raft_engine.common.system.threads import in_thread
 from raftctl.client.connections import IdleConnections
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt, Exchange
@@ -49,7 +51,7 @@ class _Task(NamedTuple):
 class _OfLoop(NamedTuple):
     idle: IdleConnections[AwaitedConnection]
     keeper: object
-    turns: Turns
+    turns: dict[str, Turns]
 
 
 async def _kept_connections() -> AsyncGenerator[IdleConnections[AwaitedConnection], None]:
@@ -76,8 +78,8 @@ class AsyncioDriver:
     def event(self) -> Event:
         return _Event()
 
-    async def turns(self) -> Turns:
-        return (await self._of_loop()).turns
+    async def turns(self, name: str) -> Turns:
+        return (await self._of_loop()).turns[name]
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(asyncio.create_task(work, name=name))
@@ -89,6 +91,9 @@ class AsyncioDriver:
         except asyncio.CancelledError:
             await asyncio.wait([task])  # the loop may end with the caller
             raise
+
+    async def run_blocking(self, work: Callable[[], None]) -> None:
+        await in_thread(work)  # the application may have occupied the loop's default executor
 
     async def send(self, attempt: Attempt) -> Reply:
         exchange = Exchange(attempt)
@@ -110,7 +115,7 @@ class AsyncioDriver:
                 if other.is_closed():
                     loops.pop(other, None)
             keeper = _kept_connections()
-            loops[loop] = _OfLoop(await anext(keeper), keeper, Turns())
+            loops[loop] = _OfLoop(await anext(keeper), keeper, defaultdict(Turns))
         return loops[loop]
 
     def disconnect(self, endpoint: str | None = None) -> None:

@@ -151,7 +151,7 @@ class ThreadDriver:
 
     def __init__(self, transport: Transport | None = None) -> None:
         self._transport = transport or Transport()
-        self._turns = PerProcess(Turns)
+        self._turns = PerProcess(dict[str, Turns])
 
     def now(self) -> float:
         return time.monotonic()
@@ -165,8 +165,8 @@ class ThreadDriver:
     def event(self) -> Event:
         return _Event()
 
-    async def turns(self) -> Turns:
-        return self._turns.get()
+    async def turns(self, name: str) -> Turns:
+        return self._turns.get().setdefault(name, Turns())
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(work, name)
@@ -177,6 +177,9 @@ class ThreadDriver:
             return await work
         finally:
             _current.reset(before)
+
+    async def run_blocking(self, work: Callable[[], None]) -> None:
+        work()
 
     async def send(self, attempt: Attempt) -> Reply:
         if attempt.tls is not None and attempt.tls.sslsocket_class is not ssl.SSLSocket:

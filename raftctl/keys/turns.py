@@ -1,7 +1,8 @@
 """Limits the calls that a client makes at once, and thereby its connections. Further calls wait, in their order.
 
 Without a limit, each call opens a connection, and the handshakes of a burst delay each other until all time out. A call
-keeps its turn through its retries. Renewals, releases and polls take no turn, so no burst can cost a lock.
+keeps its turn through its retries. Renewals and polls take no turn, and releases have a queue of their own. So no burst
+can cost a lock, or keep it from the next holder.
 """
 
 from __future__ import annotations
@@ -51,13 +52,13 @@ class Turns:
 
 
 @asynccontextmanager
-async def in_turn(driver: Driver, call: Call) -> AsyncIterator[Call]:
+async def in_turn(driver: Driver, call: Call, queue: str = "calls") -> AsyncIterator[Call]:
     """Wait for the turn of a call, which the block then makes in the rest of its time.
 
     Raises:
         CtlError: The turn has not come in time.
     """
-    turns = await driver.turns()
+    turns = await driver.turns(queue)
     turn = driver.event()
     begun = driver.now()
     limit_s = _WAIT_SHARE * call.timeout_s

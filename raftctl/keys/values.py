@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from numbers import Number
 
@@ -65,6 +66,13 @@ def as_bytes(given: str | bytes, name: str = "key") -> bytes:
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
     raise TypeError(f"{name} must be str or bytes, not {type(given).__name__}")
+
+
+def as_list(operations: Iterable[Put | Delete | Check]) -> list[Put | Delete | Check]:
+    """Return the operations of a batch. Call this before the batch takes its turn, because a generator may make calls."""
+    if isinstance(operations, Put | Delete | Check):
+        raise TypeError(f"operations must be a list, not {type(operations).__name__}")
+    return list(operations)
 
 
 def check_seconds(name: str, given: object) -> None:

@@ -108,6 +108,21 @@ async def test_a_held_key_is_renewed_followed_and_released_without_a_turn(node, 
     slow.cancel()
 
 
+async def test_releases_wait_for_each_other(node):
+    keys = AsyncKeys(URL, timeout_s=DEADLINE_S)
+    blocks = [keys.register("slow", "v", ttl_s=3600) for _ in range(3)]
+    node.is_open = True
+    for block in blocks:
+        await block.__aenter__()
+    node.is_open = False
+    ending = asyncio.gather(*(block.__aexit__(None, None, None) for block in blocks))
+    await until(lambda: ("DELETE", "slow") in node.sent)
+    sent_at_once = node.sent.count(("DELETE", "slow"))
+    node.is_open = True
+    await ending
+    assert (sent_at_once, node.sent.count(("DELETE", "slow"))) == (1, 3)
+
+
 @pytest.mark.parametrize("arguments", [("lock", "k"), ("register", "k", "v")], ids=["lock", "register"])
 async def test_the_first_write_of_a_block_waits_for_its_turn(node, arguments):
     keys = AsyncKeys(URL, timeout_s=0.01)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import httpx
 import pytest
 
 from raftctl.client.http import Http
 from raftctl.errors import CtlError
-from raftctl.keys import ConfigError, ForwardToLeader, Keys, OutcomeUnknown, RaftError, Unavailable
+from raftctl.keys import AsyncKeys, ConfigError, ForwardToLeader, Keys, OutcomeUnknown, RaftError, Unavailable
 from raftctl.keys.engine_client import EngineClient
-from raftctl.keys.threads import run
+from raftctl.keys.threads import ThreadDriver, run
 from tests.raftctl.fake_cluster import REFUSED, FakeCluster, log_id, node_of, problem, url
 
 OURS = "c" * 32
@@ -130,6 +132,39 @@ def test_a_running_client_follows_a_restore_and_writes_no_file(cluster, tmp_path
     replace(cluster, 1, 2, 3, name="demo")
     keys.put("k", "v")
     assert (cluster.writes, (tmp_path / "state" / "known-clusters.json").read_bytes()) == ([OURS, OTHER], binding)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_context_that_no_command_has_used_leads_to_the_cluster_of_most_endpoints(cluster, tmp_path, is_running):
+    binding = tmp_path / "state" / "known-clusters.json"
+    binding.unlink()
+    keys = Keys.from_context()
+    if is_running:
+        keys.get("k")
+    replace(cluster, 1)
+    keys.put("k", "v")
+    replace(cluster, 1, 2, 3, name="demo")  # a restore
+    keys.put("k", "v")
+    assert (cluster.writes, binding.exists()) == ([OURS, OTHER], False)
+
+
+async def test_a_burst_of_first_calls_asks_for_the_cluster_once(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr("raftctl.keys.tasks.AsyncioDriver.send", ThreadDriver().send)  # the fake nodes block
+    (tmp_path / "state" / "known-clusters.json").unlink()
+    keys = AsyncKeys.from_context()
+    cluster.requests.clear()
+    await asyncio.gather(*(keys.get("k") for _ in range(5)))
+    assert [node for _, node, path, _ in cluster.requests if path == "/v1/status"].count(1) == 1
+
+
+def test_endpoints_that_hide_their_status_are_asked_for_it_once(cluster, tmp_path):
+    (tmp_path / "state" / "known-clusters.json").unlink()
+    cluster.answers("/v1/status", *[httpx.Response(403) for _ in range(9)], method="GET")
+    keys = Keys.from_context()
+    keys.put("k", "v")
+    cluster.requests.clear()
+    keys.put("k", "v")
+    assert [path for _, _, path, _ in cluster.requests] == ["/v1/kv/k"]
 
 
 def test_a_call_that_names_its_cluster_follows_no_restore(cluster):
