@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
@@ -15,6 +16,8 @@ from raftctl.keys.registration import logger
 from raftctl.keys.store import Store
 
 _CANCEL_EVERY_S: Final = 0.01
+_cleaning_up: Final[set[asyncio.Task[Any]]] = set()
+"""The tasks that a loss has interrupted. An outage costs all locks of a task, and the second must not end its clean-up."""
 
 
 class AsyncLock(blocks.BaseLock):
@@ -27,16 +30,23 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
     task = asyncio.current_task()
     assert task is not None
     cancellations = 0
+    running = {task}  # the tasks that work for the block; one of a `gather` may outlive it
 
     async def interrupt_at_loss() -> None:
-        """Other code may swallow a cancellation, as `wait_for` does on Python 3.11. So repeat it until the block ends."""
+        """Other code may swallow a cancellation, as `wait_for` does on Python 3.11. So repeat it until the work ends."""
         nonlocal cancellations
         await lock.wait_lost()
-        task.cancel()
-        cancellations += 1
+        _update_running(running)
+        if task not in _cleaning_up:
+            _cleaning_up.add(task)
+            task.cancel()
+            cancellations += 1
         await asyncio.sleep(_clean_up_s(lock))
-        logger.warning("the lock %s was lost, but its block is still running; cancelling it until it ends", lock.name)
-        while _cancel_with_group(task):
+        if _update_running(running):
+            logger.warning("the lock %s was lost, but its block is still running; cancelling it until it ends", lock.name)
+        while _update_running(running):
+            for one in running:
+                one.cancel()
             cancellations += 1
             await asyncio.sleep(_CANCEL_EVERY_S)
 
@@ -49,7 +59,10 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
             if not cancellations or task.cancelling() > earlier_cancellations + cancellations:
                 raise  # else the outer block raises `LockLost`
         finally:
-            watcher.cancel()
+            running.discard(task)
+            _cleaning_up.discard(task)
+            if not _update_running(running):
+                watcher.cancel()
             for _ in range(cancellations):
                 task.uncancel()
 
@@ -60,15 +73,32 @@ def _clean_up_s(lock: KeyLock) -> float:
     return max(lock.ttl_s / 5 - late_s, lock.ttl_s / 20)
 
 
-def _cancel_with_group(task: asyncio.Task[Any]) -> bool:
-    """Cancel a task, and the tasks of the `TaskGroup` that it waits for, because a group cancels them only once.
+def _update_running(tasks: set[asyncio.Task[Any]]) -> bool:
+    """Add the tasks that these tasks wait for, and remove those that have ended. Return whether any task is left."""
+    tasks.update(*map(_find_tasks, tasks))
+    tasks.difference_update([task for task in tasks if task.done()])
+    return bool(tasks)
 
-    asyncio has no public way to find these tasks.
+
+def _find_tasks(step: Any) -> set[asyncio.Task[Any]]:
+    """Return the tasks that a cancellation of a task, a future or a coroutine would reach, including that task itself.
+
+    `TaskGroup`, `gather` and `wait_for` pass on only the first cancellation, and asyncio has no public way to find their tasks.
     """
-    step: object = task.get_coro()
-    while inspect.iscoroutine(step) and step.cr_frame is not None:
-        if step.cr_code is asyncio.TaskGroup.__aexit__.__code__:
-            for child in getattr(step.cr_frame.f_locals["self"], "_tasks", None) or ():
-                _cancel_with_group(child)
-        step = step.cr_await
-    return task.cancel()
+    found = {step} if isinstance(step, asyncio.Task) else set()
+    return found.union(*map(_find_tasks, _find_awaited(step)))
+
+
+def _find_awaited(step: Any) -> Iterable[object]:
+    """Return what one step waits for directly. Nothing is found behind `shield`."""
+    if isinstance(step, asyncio.Task):
+        return [step.get_coro(), getattr(step, "_fut_waiter", None)]
+    if asyncio.isfuture(step):
+        return getattr(step, "_children", ())  # of `gather`
+    if not inspect.iscoroutine(step) or step.cr_frame is None:  # perhaps the step of an `asynccontextmanager`
+        return [generator.ag_await for generator in gc.get_referents(step) if inspect.isasyncgen(generator)]
+    if step.cr_code is asyncio.TaskGroup.__aexit__.__code__:
+        return getattr(step.cr_frame.f_locals["self"], "_tasks", None) or ()
+    if step.cr_code is asyncio.tasks.wait_for.__code__:
+        return [step.cr_frame.f_locals.get("fut")]
+    return [step.cr_await]

@@ -17,10 +17,10 @@ import pytest
 
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import NoReplyError
-from raftctl.keys import AsyncKeys, ForwardToLeader, Keys, LockBusy, LockLost, Rejected, blocks, lease, locking
+from raftctl.keys import AsyncKeys, ForwardToLeader, Keys, LockBusy, LockLost, Put, Rejected, blocks, lease, locking
 from raftctl.keys.tasks import AsyncioDriver
 from raftctl.keys.threads import ThreadDriver
-from tests.polling import wait_until
+from tests.polling import until, wait_until
 from tests.raftctl.fake_cluster import log_id
 
 URLS = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
@@ -194,6 +194,17 @@ def test_another_wrong_type_is_refused_by_name(name):
         Keys(given.pop("endpoints"), token=given.pop("token")).put(**given)
 
 
+@pytest.mark.parametrize("name", ["token_file", "ca_file", "cert_file", "key_file"])
+def test_a_wrong_type_of_path_is_refused_by_name(name):
+    with pytest.raises(TypeError, match=f"^{name} must be"):
+        Keys("https://127.0.0.1:1", **{name: 3})
+
+
+def test_a_batch_without_a_list_is_refused_by_name():
+    with pytest.raises(TypeError, match=r"^operations must be"):
+        Keys(URLS).batch(Put("k", "v"))
+
+
 def test_a_wait_for_the_loss_names_its_wrong_time():
     with lock() as held, pytest.raises(TypeError, match="timeout_s"):
         held.wait_lost("1s")
@@ -342,6 +353,72 @@ async def test_a_block_that_swallows_a_cancellation_is_cancelled_again(model, ca
             await work()
     assert asyncio.current_task().cancelling() == 0
     assert "still running" in caplog.text
+
+
+@contextlib.asynccontextmanager
+async def group_of(work):
+    async with asyncio.TaskGroup() as tasks:
+        yield tasks.create_task(work)
+
+
+async def in_group(work):
+    async with group_of(work):
+        pass
+
+
+WAYS_TO_AWAIT = {
+    "gather": lambda work: asyncio.gather(work, asyncio.Event().wait()),
+    "wait_for": lambda work: asyncio.wait_for(work, HOUR),
+    "a group in a context manager": in_group,
+    "a group in a task": lambda work: asyncio.create_task(in_group(work)),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", WAYS_TO_AWAIT)
+async def test_a_task_that_the_block_awaits_is_cancelled_until_it_ends(model, way):
+    async def work():
+        model.ahead_s = 4.5
+        try:
+            await swallow_cancellations()
+        finally:
+            ended.set()
+
+    ended = asyncio.Event()
+    with pytest.raises(LockLost):
+        async with AsyncKeys(URLS).lock("k", ttl_s=5):
+            await WAYS_TO_AWAIT[way](work())
+    await asyncio.wait_for(ended.wait(), DEADLINE_S)
+    assert asyncio.current_task().cancelling() == 0
+
+
+@pytest.mark.slow
+async def test_a_shielded_task_outlives_a_loss(model):
+    shielded = asyncio.create_task(asyncio.Event().wait())
+    with pytest.raises(LockLost):
+        async with AsyncKeys(URLS).lock("k", ttl_s=5):
+            model.ahead_s = 4.5
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.shield(shielded)
+            await asyncio.shield(shielded)
+    assert shielded.cancelling() == 0
+    shielded.cancel()
+
+
+async def test_the_loss_of_a_second_lock_does_not_end_the_clean_up(model):
+    model.faults = {"GET": [model.hang]}  # the first holder does not see that its key is gone
+    with pytest.raises(LockLost):
+        async with AsyncKeys(URLS).lock("k", ttl_s=2 * HOUR):
+            await until(lambda: model.endpoints_of("GET"))
+            model.write(None)
+            async with AsyncKeys(URLS).lock("k", ttl_s=HOUR):
+                try:
+                    model.write(None)
+                    await asyncio.Event().wait()
+                finally:
+                    model.ahead_s = 1.4 * HOUR
+                    cleaned = await asyncio.sleep(0.05, "up")
+    assert cleaned == "up"
 
 
 @pytest.mark.parametrize("share", [0.7, 2], ids=["in time", "after a pause"])
