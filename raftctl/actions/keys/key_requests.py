@@ -5,18 +5,14 @@ from __future__ import annotations
 import base64
 import time
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
 from functools import partial
-from typing import TypeVar
 
-from raftctl.client import transport
+from raftctl.client.parallel import ParallelCalls
 from raftctl.cluster.models import KeyPage, Value
 from raftctl.errors import CtlError, ignoring
 from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
 from raftctl.session import Session
-
-T = TypeVar("T")
 
 PAGE_KEYS = 20_000
 """The most keys that an endpoint returns in one page."""
@@ -97,27 +93,14 @@ def page_by_page(
         if keys_left == 0 or page.next is None:
             yield page
             return
-        read_next_page = partial(read_page, page.next, keys_left)
+        reading = ParallelCalls(partial(read_page, keys_left=keys_left))
+        reading.add([page.next])
         if ahead:
-            prefetch = _begun_in_background(read_next_page)
-            yield page
-            page = prefetch.result()
-        else:
-            yield page
-            page = read_next_page()
-
-
-def _begun_in_background(work: Callable[[], T]) -> Future[T]:
-    result: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            result.set_result(work())
-        except Exception as error:  # noqa: BLE001 (raised where the result is awaited)
-            result.set_exception(error)
-
-    transport.in_background(run)
-    return result
+            reading.start_waiting_calls()
+        yield page
+        arrival = reading.next()
+        assert arrival is not None, "the read is awaited without a time limit"
+        _after_key, page = arrival
 
 
 def read_key(session: Session, key: bytes) -> Value | None:
