@@ -5,7 +5,7 @@ from __future__ import annotations
 from urllib.parse import urlencode
 
 from raftctl.client.http_types import Reply
-from raftctl.client.replies import not_an_endpoint, require_success
+from raftctl.client.replies import not_an_endpoint
 from raftctl.cluster.models import Value
 
 
@@ -29,8 +29,7 @@ def list_path(prefix: bytes, after: bytes | None, consistency: str) -> str:
 
 
 def value_in(reply: Reply) -> Value:
-    """Return the value and the revision in the reply to a read, or raise the reply's error."""
-    require_success(reply, "the node")
+    """Return the value and the revision in the successful reply to a read."""
     revision = reply.headers.get("etag", "").removeprefix("W/").strip('"') or "0"  # the tag is `"N"` or `W/"N"`
     if not revision.isdecimal():
         raise not_an_endpoint("the node", "its ETag is not a revision")
