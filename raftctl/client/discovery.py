@@ -101,7 +101,6 @@ class Discovery:
         `get` returns this error at once, so that later polls do not wait for that home again.
         """
         self._leader: int | None = None
-        self._has_polled = False
         self._has_old_nodes = False
         """Whether any node is too old to refuse a request that is addressed to another node."""
 
@@ -397,7 +396,6 @@ class Discovery:
             any_balancer = min(answering_urls)
             self.urls |= {node: any_balancer for node in self._home_by_id if observed.status(node) is None}
         self._leader = observed.leader_id
-        self._has_polled = True
         self._has_old_nodes |= any(not status.checks_addressee for status in observed.statuses)
 
     # -- for requests that no poll precedes ---------------------------------------------------------
@@ -503,7 +501,7 @@ class Discovery:
         self._leader = leader
 
     def url_of(self, node: int) -> str:
-        if not self._has_polled or node not in self.urls:
+        if node not in self.urls:
             self.observe()
         url = self.urls.get(node)
         if url is None:
