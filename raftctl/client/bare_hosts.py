@@ -15,7 +15,7 @@ from raftctl.client.connections import Transport
 from raftctl.client.http import is_plain
 from raftctl.client.http_types import Reply, Tls
 from raftctl.client.parallel import call_all
-from raftctl.client.tls import context_of
+from raftctl.client.tls import load_tls
 from raftctl.client.transport import Attempt, NoReplyError, NotSentError, load_httpx
 
 
@@ -56,7 +56,7 @@ def _probe_ports(urls: Collection[str], tls: Tls, timeout_s: float) -> list[_Por
     """Ask both ports of all hosts in parallel. Return the port of each host, or None for a silent host."""
     load_httpx()
     transport = Transport()
-    context: ssl.SSLContext | None = None if all(map(is_plain, urls)) else context_of(tls)
+    context: ssl.SSLContext | None = None if all(map(is_plain, urls)) else load_tls(tls).context
 
     def ask(url: str) -> Reply | None:
         secure = None if is_plain(url) else context

@@ -55,18 +55,14 @@ class LoadedTls(NamedTuple):
     credentials: Credentials
 
 
-def context_of(files: Tls) -> ssl.SSLContext:
-    """Return the TLS context that verifies nodes. It trusts only the CAs in `cacert` if given, otherwise the
-    system's CAs.
+def load_tls(files: Tls) -> LoadedTls:
+    """Return the TLS context that verifies nodes, together with the contents of the files.
+
+    The context trusts only the CAs in `cacert` if given, otherwise the system's CAs.
 
     Raises:
         CtlError: `config` if a TLS file cannot be used.
     """
-    return load_tls(files).context
-
-
-def load_tls(files: Tls) -> LoadedTls:
-    """Return the `context_of` the files, together with their contents."""
     with as_config_error():
         credentials = read_credentials(files.cert, files.key, files.cacert)
         return LoadedTls(client_context(credentials), credentials)
@@ -188,7 +184,7 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
     Raises:
         CtlError: `config` if a TLS file cannot be used; `unreachable` if the server cannot be reached.
     """
-    context = context_of(files)
+    context = load_tls(files).context
     # The first handshake fetches the certificate without verifying it, and the second one verifies it.
     try:
         certificate = presented(url, files, within_s)

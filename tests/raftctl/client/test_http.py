@@ -12,7 +12,7 @@ import pytest
 
 from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Tls
-from raftctl.client.tls import context_of
+from raftctl.client.tls import load_tls
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
@@ -96,10 +96,10 @@ def authority(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_the_authorities_of_the_system_are_trusted_unless_others_are_named(authority, tmp_path):
-    (known,) = context_of(Tls()).get_ca_certs()
+    (known,) = load_tls(Tls()).context.get_ca_certs()
     (tmp_path / "others.pem").write_text(certifi.contents(), "ascii")
-    assert len(context_of(Tls(cacert=tmp_path / "others.pem")).get_ca_certs()) > 1
-    assert [known] == context_of(Tls(cacert=authority)).get_ca_certs()
+    assert len(load_tls(Tls(cacert=tmp_path / "others.pem")).context.get_ca_certs()) > 1
+    assert [known] == load_tls(Tls(cacert=authority)).context.get_ca_certs()
 
 
 @pytest.mark.parametrize("option", ["--cacert", "--cert"])
