@@ -413,9 +413,9 @@ class Session:
 
         if not tls.always:
             return
-        for what, path, ends_at in certificates_due_for_renewal(tls):
+        for what, path, certificate in certificates_due_for_renewal(tls):
             how = how_to_renew(path, is_of_etcd=self.settings.engine is Engine.ETCD)
-            self.output.warn(Advice(how).under(f"{what} {expiry(ends_at)}; renew it"))
+            self.output.warn(Advice(how).under(f"{what} {expiry(certificate.not_after)}; renew it"))
 
     def _mark_as_acted(self) -> None:
         self.output.acted = True

@@ -34,20 +34,12 @@ _PROBE_TIMEOUT_S: Final = 2.0
 """The timeout of a second connection, which only fetches the certificate of a node that is not trusted."""
 
 
-class _Named(NamedTuple):
+class NamedCertificate(NamedTuple):
     """A certificate, with the file that holds it and the name that a warning gives it."""
 
     name: str
     file: Path
     certificate: Certificate
-
-
-class DueCertificate(NamedTuple):
-    """A certificate that is due for renewal, with the name that a warning gives it."""
-
-    name: str
-    file: Path
-    not_after: float
 
 
 class LoadedTls(NamedTuple):
@@ -68,7 +60,7 @@ def load_tls(files: Tls) -> LoadedTls:
         return LoadedTls(client_context(credentials), credentials)
 
 
-def certificates_due_for_renewal(files: Tls, in_use: Collection[str] = ()) -> list[DueCertificate]:
+def certificates_due_for_renewal(files: Tls, in_use: Collection[str] = ()) -> list[NamedCertificate]:
     """Return the certificates that are due for renewal.
 
     Args:
@@ -81,18 +73,19 @@ def certificates_due_for_renewal(files: Tls, in_use: Collection[str] = ()) -> li
     with as_config_error():
         credentials = read_credentials(files.cert, files.key, files.cacert)
     now = time.time()
-    candidates: list[_Named] = []
+    candidates: list[NamedCertificate] = []
     if files.cert is not None:
         chain = credentials.path(now)
-        candidates.append(_Named(f"{files.cert}", files.cert, chain.own))
-        candidates += [_Named(f"{chain.name_of(one)} in {files.cert}", files.cert, one) for one in chain.intermediates]
+        candidates.append(NamedCertificate(f"{files.cert}", files.cert, chain.own))
+        candidates += [
+            NamedCertificate(f"{chain.name_of(one)} in {files.cert}", files.cert, one) for one in chain.intermediates
+        ]
     if files.cacert is not None:
         has_several = len(credentials.authorities) > 1
         for authority in _authorities_to_check(credentials.authorities, in_use):
             name = f"the CA {authority.subject} in {files.cacert}" if has_several else f"{files.cacert}"
-            candidates.append(_Named(name, files.cacert, authority))
-    due = [one for one in candidates if one.certificate.renewal_due < now]
-    return [DueCertificate(one.name, one.file, one.certificate.not_after) for one in due]
+            candidates.append(NamedCertificate(name, files.cacert, authority))
+    return [one for one in candidates if one.certificate.renewal_due < now]
 
 
 def _authorities_to_check(authorities: Sequence[Certificate], in_use: Collection[str]) -> list[Certificate]:

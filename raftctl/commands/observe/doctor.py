@@ -390,9 +390,10 @@ def _exposed_token(path: Path | None) -> Path | None:
 
 
 def _ending_certificates(session: Session, observed: Observation) -> Sequence[tuple[str, Path, float]]:
-    return (
-        certificates_due_for_renewal(session.tls_files, lasting_authorities(observed)) if session.settings.always_tls else ()
-    )
+    if not session.settings.always_tls:
+        return ()
+    due = certificates_due_for_renewal(session.tls_files, lasting_authorities(observed))
+    return [(one.name, one.file, one.certificate.not_after) for one in due]
 
 
 def _authorities(session: Session) -> Sequence[Certificate]:
