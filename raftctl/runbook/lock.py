@@ -218,9 +218,8 @@ class ClusterLock:
         """Tells the writes of this process from all others, also from those of an earlier process of the run."""
         self._revision: int | None = None
         """The revision of the lock's key, or None while this run does not hold the lock."""
-        self._last_attempt_at = 0.0
-        self._pause_s = _RENEW_AFTER_S
-        """How long after the last attempt to write the lock the next renewal is due."""
+        self._renew_at = 0.0
+        """The monotonic time at which the next renewal is due."""
         self._predecessor = predecessor
         self._dead_runs = dead
         self._stage: Stage | None = None
@@ -333,8 +332,7 @@ class ClusterLock:
                 return _Write(is_confirmed=False)
             raise
         self._revision = reply.revision
-        self._last_attempt_at = begun
-        self._pause_s = _RENEW_AFTER_S
+        self._renew_at = begun + _RENEW_AFTER_S
         self._must_publish_stage = False
         return _Write(is_confirmed=True)
 
@@ -361,7 +359,7 @@ class ClusterLock:
             self.renew()
 
     def _is_renewal_due(self) -> bool:
-        return time.monotonic() - self._last_attempt_at >= self._pause_s
+        return time.monotonic() >= self._renew_at
 
     def renew(self) -> None:
         """Renew the lock now.
@@ -407,8 +405,7 @@ class ClusterLock:
         return CtlError("lock_lost", message, hint=hint, rule_ids=["no-lock"])
 
     def _renew_soon(self) -> None:
-        self._last_attempt_at = time.monotonic()
-        self._pause_s = _RETRY_AFTER_S
+        self._renew_at = time.monotonic() + _RETRY_AFTER_S
 
     def release(self) -> None:
         """Release the lock if it is still ours. If the release fails, the lock expires."""
