@@ -106,15 +106,10 @@ def _redirect_to_null(stream: TextIO) -> None:
 @contextlib.contextmanager
 def guarded() -> Iterator[None]:
     """Handle write errors of both streams inside the block."""
-    stdout = sys.stdout
-    stderr = sys.stderr
-    sys.stdout = cast("TextIO", _Stdout(stdout))
-    sys.stderr = cast("TextIO", _Stderr(stderr))
-    try:
+    stdout = cast("TextIO", _Stdout(sys.stdout))
+    stderr = cast("TextIO", _Stderr(sys.stderr))
+    with contextlib.redirect_stdout(stdout), contextlib.redirect_stderr(stderr):
         yield
-    finally:
-        sys.stdout = stdout
-        sys.stderr = stderr
 
 
 def write_bytes(data: bytes) -> None:
