@@ -178,15 +178,13 @@ class Output:
         is encoded separately, because its fields and warnings are known only after the last page.
         """
         has_items = False
-        for number, page in enumerate(pages):
+        for number, page in enumerate(self._until_stdout_is_lost(pages)):
             if number == 0:
                 self._write(self._frame_of_items(kind, {}).opening)
             if page.items:
                 separator = "," if has_items else ""
                 self._write(separator + _as_list_items(page.items))
                 has_items = True
-            if self.is_stdout_lost:
-                return
         closing = self._frame_of_items(kind, ending()).closing
         if not has_items:
             closing = closing.lstrip()  # an empty list is `[]`, with no line break between the brackets
