@@ -41,7 +41,6 @@ from raftctl.credentials.certificates import (
     ExpiredError,
     Pair,
     UnusableError,
-    first_of,
     new_authority,
     new_certificate,
 )
@@ -174,14 +173,14 @@ class CertificateFolder:
         its stem is in `unused`.
         """
         path = self.certificate(_AUTHORITY)
-        _latest, *earlier = certificates_in(path)
+        latest, *earlier = certificates_in(path)
         unrenewed = [stem for stem in self._stems_signed_by(earlier) if stem not in unused and not self.is_revoked(stem)]
         if unrenewed:
             message = f"{listed(unrenewed)}: still signed by an earlier CA"
             hint = Advice("renew first", self.command(Command("cert renew", *unrenewed)))
             raise CtlError("refused", message, unchanged=True, hint=hint)
         if earlier:
-            self.write([NewFile(path, first_of(_read(path)), PUBLIC)], replaces=True)
+            self.write([NewFile(path, ssl.DER_cert_to_PEM_cert(latest.der).encode(), PUBLIC)], replaces=True)
         return earlier
 
     def _stems_signed_by(self, authorities: Sequence[Certificate]) -> list[str]:

@@ -85,15 +85,6 @@ def new_certificate(authority: Pair, names: Sequence[str], *, serves: bool, days
     return _pair(builder.add_extension(of_issuer, critical=False).sign(issuer_key, hashes.SHA256()), key)
 
 
-def first_of(pem: bytes) -> bytes:
-    """Return only the first certificate of a PEM file.
-
-    Raises:
-        ValueError: The data has no valid certificate.
-    """
-    return x509.load_pem_x509_certificates(pem)[0].public_bytes(serialization.Encoding.PEM)
-
-
 def _signer(authority: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Return the certificate and the key that sign; the file may hold earlier CAs, too."""
     try:
