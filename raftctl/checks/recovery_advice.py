@@ -94,8 +94,7 @@ def lacks_acknowledged_entries(observed: Observation, status: NodeStatus) -> boo
 
 def _leader_saw_revert(observed: Observation, node: int) -> bool:
     """Return whether the leader has seen a node's log lose entries that the node had acknowledged."""
-    replication = observed.replication(node)
-    return replication is not None and replication.state == Flow.REVERTED
+    return observed.flow(node) == Flow.REVERTED
 
 
 def _is_revert_permitted(observed: Observation, node: int) -> bool:

@@ -239,8 +239,7 @@ def _may_count_for_quorum(observed: Observation, node: int) -> bool:
     if node not in observed.membership.voters:
         return False
     if observed.status(node) is None:
-        replication = observed.replication(node)
-        receives_entries = replication is not None and replication.state == Flow.REPLICATE
+        receives_entries = observed.flow(node) == Flow.REPLICATE
         is_followed = any(status.leader == node for status in observed.statuses)
         return receives_entries or is_followed
     absence = observed.absence(node)

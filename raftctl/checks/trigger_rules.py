@@ -138,8 +138,7 @@ def _may_be_up_unseen(observed: Observation, node: int) -> bool:
     """Return whether raftctl cannot reach a node, but the leader does not report the node as unreachable."""
     if observed.status(node) is not None:
         return False
-    replication = observed.replication(node)
-    return replication is None or replication.state != Flow.UNREACHABLE
+    return observed.flow(node) != Flow.UNREACHABLE
 
 
 def _why_not_up(observed: Observation, node_id: int) -> str | None:

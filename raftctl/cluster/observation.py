@@ -487,8 +487,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return Absence.STALLED if self.stall(node_id) else None
 
     def _absence_of_follower(self, node_id: int, status: NodeStatus) -> Absence | None:
-        replication = self.replication(node_id)
-        flow = replication.state if replication is not None else None
+        flow = self.flow(node_id)
         if status.takes_no_part or flow == Flow.REVERTED:
             return Absence.FENCED
         if flow == Flow.UNREACHABLE:
@@ -543,8 +542,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def receives_snapshot(self, node_id: int) -> bool:
         """Return whether the leader is sending a snapshot to a node, or is trying to."""
-        replication = self.replication(node_id)
-        return replication is not None and replication.state == Flow.SNAPSHOT
+        return self.flow(node_id) == Flow.SNAPSHOT
 
     def rejects_snapshot(self, node_id: int) -> bool:
         """Return whether a node could not install the leader's last snapshot. The alarm lasts until one is installed."""
@@ -610,6 +608,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def replication(self, node_id: int) -> Replication | None:
         """The leader's view of a node."""
         return self.targets.get(node_id)
+
+    def flow(self, node_id: int) -> str | None:
+        """Return how the leader replicates to a node (see `Flow`), or None if no leader reports on that node."""
+        replication = self.replication(node_id)
+        return replication.state if replication is not None else None
 
     def has_caught_up(self, node_id: int, lag_max: float) -> bool:
         """Return whether the node receives entries and lags by at most `lag_max`. The leader always counts as caught up."""

@@ -66,8 +66,7 @@ def _is_idle(observed: Observation, node: int) -> bool:
         return True
     absence = observed.absence(node)
     if absence is Absence.SILENT:
-        replication = observed.replication(node)
-        return replication is not None and replication.state == Flow.UNREACHABLE
+        return observed.flow(node) == Flow.UNREACHABLE
     return absence in _IDLE
 
 
