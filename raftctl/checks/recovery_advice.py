@@ -97,12 +97,6 @@ def _leader_saw_revert(observed: Observation, node: int) -> bool:
     return observed.flow(node) == Flow.REVERTED
 
 
-def _is_revert_permitted(observed: Observation, node: int) -> bool:
-    """Return whether the leader has the permission, from `allow-next-revert`, to accept such a loss."""
-    replication = observed.replication(node)
-    return replication is not None and replication.revert_armed
-
-
 def must_retire(observed: Observation, status: NodeStatus) -> bool:
     """Whether a node has data that must be set aside before it is admitted with a new incarnation: an
     older copy of its directory, or the directory of an earlier incarnation.
@@ -115,7 +109,7 @@ def must_retire(observed: Observation, status: NodeStatus) -> bool:
         # An incarnation that the membership does not name is either blank or an earlier one. Only the latter has a log.
         return status.is_started and status.last_log is not None
     # The data may stay if the loss is permitted. Otherwise it must go, even if the node is recovering from a wipe.
-    return _leader_saw_revert(observed, status.node_id) and not _is_revert_permitted(observed, status.node_id)
+    return _leader_saw_revert(observed, status.node_id) and not observed.is_revert_permitted(status.node_id)
 
 
 def has_lost_vote(observed: Observation, node: int) -> bool:

@@ -504,8 +504,7 @@ def _few_reverts(observed: Observation, to: int) -> Finding:
     A first permission always passes, and so does one for a learner.
     """
     voters = observed.membership.voters
-    permitted = {node for node, replication in observed.targets.items() if replication.revert_armed}
-    others_permitted = [node for node in voters if node != to and node in permitted]
+    others_permitted = [node for node in voters if node != to and observed.is_revert_permitted(node)]
     without_permission = len(voters) - len(others_permitted) - 1  # `to` is about to get it
 
     is_first_permission = not others_permitted

@@ -614,6 +614,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         replication = self.replication(node_id)
         return replication.state if replication is not None else None
 
+    def is_revert_permitted(self, node_id: int) -> bool:
+        """Return whether a node has the permission, from `allow-next-revert`, to rejoin once with less data."""
+        replication = self.replication(node_id)
+        return replication is not None and replication.revert_armed
+
     def has_caught_up(self, node_id: int, lag_max: float) -> bool:
         """Return whether the node receives entries and lags by at most `lag_max`. The leader always counts as caught up."""
         if self.leads(node_id):

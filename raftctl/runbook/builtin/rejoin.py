@@ -228,8 +228,7 @@ class Rejoin(Rebuild):
 
     def _is_faulty_again(self, observed: Observation, progress: RunProgress) -> bool:
         """Return whether an earlier run has wiped the node, the node has come back, and there is a `doubt` about it."""
-        replication = observed.replication(self._target)
-        if replication is not None and replication.revert_armed:
+        if observed.is_revert_permitted(self._target):
             return False  # the permission is unused, so the node has not come back empty yet
         has_wiped = bool(progress.facts.get("wipe_order"))
         return has_wiped and bool(self.doubt)
@@ -588,8 +587,7 @@ class Rejoin(Rebuild):
             return f"node {self._target} was started"
         if leader is None or leader.node_id != self.state.leader or leader.term != self.state.term:
             return "the leader changed"
-        replication = observed.replication(self._target)
-        if replication is None or not replication.revert_armed:
+        if not observed.is_revert_permitted(self._target):
             return "the permission to come back empty has expired"
         return ""
 

@@ -169,8 +169,7 @@ def disarm(run: Run, target: int) -> bool:
 
     def attempt() -> bool:
         observed = run.client.observe()
-        replication = observed.replication(target)
-        if observed.leader is None or replication is None or not replication.revert_armed:
+        if not observed.is_revert_permitted(target):
             return False
         run.session.engine.allow_next_revert(target, allow=False, ttl_s=0.0, expect=None)
         return True
