@@ -346,10 +346,7 @@ def _send(session: Session, action: Action) -> _Sent:
 def _await_with_progress(session: Session, waiting: Sequence[_Sent], results: list[ActionReply]) -> None:
     """Await the effects, with a progress bar if a node has to catch up."""
     needs_bar = _node_catching_up(waiting) != NO_NODE
-    if not needs_bar:
-        _await_effects(session, waiting, results, bar=None)
-        return
-    with session.output.progress() as bar:
+    with session.output.progress(hidden=not needs_bar) as bar:
         _await_effects(session, waiting, results, bar)
 
 
@@ -358,7 +355,7 @@ def _node_catching_up(waiting: Sequence[_Sent]) -> int:
     return waiting[0].action.catches_up or NO_NODE
 
 
-def _await_effects(session: Session, sent: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:
+def _await_effects(session: Session, sent: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar) -> None:
     """Poll until all effects are observed, and add each to `results`.
 
     Raises:
@@ -371,13 +368,11 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
         observed = session.client.observe(full_timeout_for=acting)
         waiting = _collect_effects(waiting, observed, results)
         if not waiting:
-            if bar is not None:
-                bar.finish()
+            bar.finish()
             session.changes.seen()  # after a later Ctrl-C, these requests are not reported as unconfirmed
             return
 
-        if bar is not None:
-            show_catch_up(bar, observed, _node_catching_up(waiting))
+        show_catch_up(bar, observed, _node_catching_up(waiting))
         # Without an explicit --timeout, wait for as long as a node is still working on the request.
         if not session.has_timeout and any(request.action.works(observed) for request in waiting):
             session.deadline.restart()
