@@ -512,7 +512,7 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         off = [f"enable_{name}" for name in status.runtime_config.switched_off]
         # A drain is only a remark as long as another voter can start an election.
-        if off == ["enable_elect"] and any(other != status.node_id for other in _campaigning(facts)):
+        if off == ["enable_elect"] and facts.now.can_campaign_without(status.node_id):
             yield _drained(facts, status.node_id)
         elif off:
             fix = Advice(Command("runtime-config set", *(f"{name}=on" for name in off), node=status.node_id))
@@ -530,12 +530,6 @@ def _drained(facts: DoctorInput, node: int) -> Diagnosis:
         evidence = "is drained, and will not start an election until it restarts"
         fix = Advice("when the maintenance is over", Command("drain", node, undo=True))
     return Diagnosis(Severity.INFO, evidence, fix, node=node)
-
-
-def _campaigning(facts: DoctorInput) -> list[int]:
-    """Return the voters that are up and campaign when there is no leader."""
-    voters = [status for status in facts.now.statuses if status.node_id in facts.now.membership.voters]
-    return [status.node_id for status in voters if status.runtime_config.enable_elect and facts.now.is_up(status.node_id)]
 
 
 # --- alarms ---------------------------------------------------------------------------------------

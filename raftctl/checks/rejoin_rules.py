@@ -180,8 +180,7 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
         return finding(rule, True, measured, required)
     # The holders are enough, but are no quorum, as with 2 of 4 voters. The wipe is safe, but pauses writes.
     writes_stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"
-    can_any_campaign = any(node not in observed.drained for node in up)
-    if can_any_campaign:
+    if observed.can_campaign_without(target):
         return warning(rule, writes_stop, required)
     no_election = f"{writes_stop}, and no leader could be elected then, as {node_list(up, 'is', 'are')} drained"
     return finding(rule, False, no_election, required, hint=Command("drain", up[0], undo=True))

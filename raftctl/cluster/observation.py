@@ -468,6 +468,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """The other voters that are up."""
         return [other for other in self.membership.voters if other != node_id and self.is_up(other)]
 
+    def can_campaign_without(self, node_id: int) -> bool:
+        """Return whether another voter is up, and starts an election when there is no leader."""
+        return any(other not in self.drained for other in self.up_without(node_id))
+
     def absence(self, node_id: int) -> Absence | None:
         """Return why the node does not count as up, or None if it counts. Without a leader, only the node's
         own status is used.
