@@ -16,7 +16,7 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import link_obstacles
 from raftctl.checks.doctor_machine_rules import still_serving
 from raftctl.checks.doctor_settings_rules import are_services
-from raftctl.checks.leader_fitness import best_successor
+from raftctl.checks.leader_fitness import best_successor, unlinked_from
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.preferred_leader import preference
@@ -102,11 +102,9 @@ def _with_broken_links(
 
     A vote counts only if both directions work, because a voter may have to verify the candidate at its address.
     """
-
-    def cut_off_from(node: int) -> set[int]:
-        return {other for link in broken_links if node in link for other in link}
-
-    winners = [node for node in winners_by_log if _wins_without(observed, node, {*moved, *cut_off_from(node)})]
+    winners = [
+        node for node in winners_by_log if _wins_without(observed, node, {*moved, *unlinked_from(broken_links, node)})
+    ]
     targets = sorted({target for _source, target in broken_links})
     addresses = [observed.membership.nodes[target].raft for target in targets]
     evidence = f"{_leaderless(observed)}, and links to {node_list(targets)} are broken"

@@ -106,17 +106,17 @@ def _cut_off_from(observed: Observation, node: int) -> list[int]:
     A member without any working link is at fault itself, and no choice of a leader helps it. It counts against
     the others only if they are no majority without it.
     """
-    unlinked = _unlinked(observed, node)
+    unlinked = unlinked_from(observed.broken_links, node)
     up = {member for member in observed.membership.members if observed.is_up(member)}
-    isolated = {member for member in up if _unlinked(observed, member) >= up - {member}}
+    isolated = {member for member in up if unlinked_from(observed.broken_links, member) >= up - {member}}
     voters = observed.membership.voters
     has_majority = len(up.intersection(voters) - unlinked) >= majority(len(voters))
     return sorted(unlinked - isolated if has_majority else unlinked)
 
 
-def _unlinked(observed: Observation, node: int) -> set[int]:
+def unlinked_from(broken_links: Iterable[tuple[int, int]] | None, node: int) -> set[int]:
     """Return the members that a node does not reach, or that do not reach it. A leader needs both directions."""
-    return {other for link in observed.broken_links or () if node in link for other in link} - {node}
+    return {other for link in broken_links or () if node in link for other in link} - {node}
 
 
 def _delay(observed: Observation, status: NodeStatus) -> str:
