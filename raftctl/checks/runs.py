@@ -171,7 +171,7 @@ def _needs_quorum_first(facts: DoctorInput, run: RunSummary) -> bool:
     if has_journal or not facts.now.quorum.is_lost:
         return False
     # The run has to be taken over. Without a quorum, that is possible only if the run itself explains the loss.
-    run_explains_loss = _only_its_nodes_are_absent(facts.now, run)
+    run_explains_loss = facts.now.lacks_only(run.nodes)
     return not run_explains_loss
 
 
@@ -205,10 +205,6 @@ def _to_finish(facts: DoctorInput, run: RunSummary, silent: Sequence[int], *, is
         return take_over
     abandon = Command("kv delete", LOCK_KEY.decode())
     return Advice(take_over, "if that is refused or no longer wanted, abandon the run", abandon)
-
-
-def _only_its_nodes_are_absent(observed: Observation, run: RunSummary) -> bool:
-    return all(node in run.nodes for node in observed.absences)
 
 
 def _to_start_first(observed: Observation, silent: Sequence[int]) -> Advice:
@@ -248,7 +244,7 @@ def _is_caused_by_step(facts: DoctorInput, run: RunSummary, diagnosis: Diagnosis
     if _is_interrupted(facts, run) and diagnosis.rule in {"links", "life"}:
         return False  # no step leaves such a problem behind, and the run may be stuck until the problem is fixed
     if diagnosis.rule in _CLUSTER_RULES_THAT_STEPS_BREAK:
-        return _only_its_nodes_are_absent(facts.now, run)
+        return facts.now.lacks_only(run.nodes)
     return _explains_node_finding(facts.now, run, diagnosis)
 
 

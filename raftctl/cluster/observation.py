@@ -505,6 +505,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Members that do not count as up, and why."""
         return {node_id: why for node_id in self.membership.members if (why := self.absence(node_id)) is not None}
 
+    def lacks_only(self, nodes: Container[int]) -> bool:
+        """Return whether every member that is not up is one of these nodes."""
+        return all(node_id in nodes for node_id in self.absences)
+
     def moved_from(self, node_id: int) -> str | None:
         """Return the raft address that the node's peers use, if the node itself advertises a different address."""
         address = self.membership.nodes.get(node_id)

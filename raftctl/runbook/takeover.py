@@ -259,14 +259,9 @@ def _findings_that_still_apply(fresh: Plan | None, dropped: set[str]) -> list[Fi
 def _rules_broken_by(earlier: EarlierRun, runbook: Runbook, observed: Observation) -> set[str]:
     """Return the rules that cannot hold because of the earlier run's own steps."""
     broken = set(runbook.broken_rules(observed, earlier.progress))
-    if not observed.quorum.reached and _lacks_only_nodes_of(earlier.stage, observed):
+    if not observed.quorum.reached and observed.lacks_only(earlier.stage.nodes):
         broken |= _NEED_A_QUORUM
     return broken
-
-
-def _lacks_only_nodes_of(stage: Stage, observed: Observation) -> bool:
-    """Return whether every absent node is one that the earlier run was working on."""
-    return observed.absences.keys() <= set(stage.nodes)
 
 
 def _changed_driver_findings(
