@@ -100,7 +100,7 @@ def _comes_to_lead(session: Session, node: int) -> bool:
 
 def _forced_election(session: Session, observed: Observation, node: int) -> Action:
     """Return the gentlest action that can make the node the leader."""
-    if _lacks_quorum(observed):
+    if observed.is_quorum_certainly_lost:
         # Force cannot replace votes. A pre-vote finds out whether the silent voters run, and raises no term if they do not.
         return _campaign(session, observed, node, pre_vote=True)
     if observed.leads(node):  # the node stays the leader, so there is nothing to force
@@ -182,11 +182,6 @@ def _tier(session: Session, observed: Observation, node: int, *, pre_vote: bool)
     return Tier.SEVERE if has_leader and not pre_vote else Tier.MODERATE
 
 
-def _lacks_quorum(observed: Observation) -> bool:
-    """Return whether too few voters answer, and none of them leads or follows a leader."""
-    return observed.leader is None and observed.quorum.is_lost and not observed.doubt_of_lost_quorum
-
-
 def _handover_steps(observed: Observation, node: int) -> list[str]:
     leader = observed.leader
     assert leader is not None
@@ -226,7 +221,7 @@ def _explaining_defeat(session: Session, before: Observation, node: int, *, is_f
 
 def _defeat(error: CtlError, before: Observation, after: Observation, node: int, *, is_forced: bool) -> CtlError:
     """Return the error of a lost election. The node knows only its votes, so the cause comes from the poll `after`."""
-    if _lacks_quorum(after) and error.leader is None:
+    if after.is_quorum_certainly_lost and error.leader is None:
         _why, hint = no_leader(after)
         no_quorum = f"node {node} was not elected, because there is no quorum: {voters_up(after)}"
         return _reworded(error, "no_quorum", no_quorum, hint)

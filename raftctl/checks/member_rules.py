@@ -20,6 +20,7 @@ from raftctl.checks.recovery_advice import (
     IF_LOST,
     for_older_copy,
     has_lost_vote,
+    has_quorum_without,
     lacks_acknowledged_entries,
     must_retire,
     no_leader,
@@ -72,8 +73,7 @@ def _claims_of(voters: Sequence[NodeStatus]) -> list[_Claim]:
 
 def _describe_disagreement(observed: Observation, voters: Sequence[NodeStatus]) -> str:
     """Return why the voters have no common leader, or only what they report if no cause is known."""
-    is_quorum_certainly_lost = observed.leader is None and observed.quorum.is_lost and not observed.doubt_of_lost_quorum
-    if is_quorum_certainly_lost:
+    if observed.is_quorum_certainly_lost:
         message, _hint = no_leader(observed)  # the rules about the voters say how to bring them back
         return message
     cut_off = [status.node_id for status in voters if observed.absence(status.node_id) is Absence.UNREACHED]
@@ -343,10 +343,9 @@ def permission_expiry(target: Replication) -> str:
 def quorum_without_target(observed: Observation, target: int) -> Finding:
     """Check that the other voters form a quorum. The target's old incarnation never answers again, so it cannot help."""
     quorum = majority(len(observed.membership.voters))
-    up = observed.up_without(target)
     measured = voters_up_without(observed, target)
     hint = _to_get_quorum_without(observed, target)
-    return finding("quorum-without-target", len(up) >= quorum, measured, f"at least {quorum}", hint=hint)
+    return finding("quorum-without-target", has_quorum_without(observed, target), measured, f"at least {quorum}", hint=hint)
 
 
 def _to_get_quorum_without(observed: Observation, target: int) -> Hint:

@@ -42,6 +42,7 @@ from raftctl.checks.space_rules import SPACE_UNKNOWN, enough_space
 from raftctl.cluster.majority import in_every_majority, majority
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import NO_NODE, Absence, Observation
+from raftctl.cluster.quorum import count
 from raftctl.cluster.states import Flow
 from raftctl.text import listed, node_list
 
@@ -229,8 +230,7 @@ def _may_plan_stop_writes(voter_count: int) -> bool:
 
 def _is_spare(observed: Observation, node: int) -> bool:
     """Return whether a majority is up without this node. In a joint configuration, both voter sets need one."""
-    others_up = set(observed.up_without(node))
-    return all(len(others_up.intersection(voters)) >= majority(len(voters)) for voters in observed.membership.configs)
+    return count(observed, without=[node]).failure_tolerance >= 0
 
 
 def _may_count_for_quorum(observed: Observation, node: int) -> bool:

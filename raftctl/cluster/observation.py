@@ -306,6 +306,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return f"leader {self.silent_leader} {why} but still has a follower, so writes may be possible"
         return ""
 
+    @property
+    def is_quorum_certainly_lost(self) -> bool:
+        """Whether too few voters answer, and none of them leads or follows a leader."""
+        return self.leader is None and self.quorum.is_lost and not self.doubt_of_lost_quorum
+
     @functools.cached_property
     def view(self) -> NodeStatus | None:
         """The node whose membership is used: the leader, otherwise the node with the latest membership."""
