@@ -109,7 +109,7 @@ class RollingRestart(Runbook):
         state = RestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3)
         on_failure = "a failure or Ctrl-C starts the stopped node, and leaves the others as they are"
         notes = [*_what_is_reloaded(observed, with_http), on_failure]
-        return self._plan_of(observed, state, self._rules(observed, lock_holder), notes)
+        return self._plan_of(observed, state, self._rules(observed, order, lock_holder), notes)
 
     def _order(self, observed: Observation) -> list[int]:
         """Return the nodes to restart, which must all be members."""
@@ -152,13 +152,11 @@ class RollingRestart(Runbook):
             why_gone=partial(why_gone, node),
         )
 
-    def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
+    def _rules(self, observed: Observation, to_restart: Sequence[int], lock_holder: LockHolder | None) -> list[Finding]:
         members = observed.membership.members
-        unknown = [node for node in self.params.only if node not in members]
         voters = observed.membership.voters
-        to_restart = restart_order(observed, self.params.only)
         findings = [
-            finding("target-member", not unknown and bool(to_restart), are("member", members), "all nodes are members"),
+            finding("target-member", bool(to_restart), are("member", members), "all nodes are members"),
             one_leader(observed),
             config_settled(observed, NO_NODE),
             _settings_valid(observed, to_restart),
