@@ -35,7 +35,7 @@ from raftctl.checks.trigger_rules import (
 )
 from raftctl.client.links import with_links_for_handover
 from raftctl.cluster.models import ActionReply, NodeStatus, index_of
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -135,8 +135,7 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
     if to is None or (observed.is_up(to) and not observed.leads(to)):
         observed = with_links_for_handover(session.client, observed, session.deadline)
     if to is None:
-        leader_id = leader.node_id if leader is not None else 0  # no node has the id 0
-        others = observed.up_without(leader_id)
+        others = observed.up_without(observed.leader_id or NO_NODE)
         if not others:
             raise no_successor(observed)
         to = best_successor(observed, others)

@@ -50,7 +50,7 @@ from raftctl.checks.findings import (
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.runs import command_of
 from raftctl.cluster.models import NodeStatus
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.errors import ignoring
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Plan, Runbook, Step
@@ -63,8 +63,6 @@ from raftctl.text import printable
 
 _CHANGED_MEMBER_ERRORS: Final = frozenset({"node_not_found", "refused"})
 """The errors that planning raises for a member that a run has removed, or has added but not started."""
-_NO_TARGET: Final = 0
-"""The target of the rule `no-lock` if the rule is not about one node. No node has this id."""
 _TAKEN_OVER_MAX: Final = 10
 """A run records at most this many ids of the runs that it replaces."""
 _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healthy", "snapshot-or-log"})
@@ -214,7 +212,7 @@ def _lock_finding(
     observed: Observation, held: StoredLock, blocker: LockHolder | None, *, holder_may_be_alive: bool
 ) -> Finding:
     """Return the finding of `no-lock` for a plan that continues the run in the lock."""
-    lock_finding = no_lock(observed, _NO_TARGET, blocker)
+    lock_finding = no_lock(observed, NO_NODE, blocker)
     if not holder_may_be_alive:
         return lock_finding
     why = f"without a quorum, raftctl cannot tell whether run {printable(held.holder.run)} is still in progress"

@@ -15,7 +15,7 @@ from raft_engine.common.texts.wording import voter_sets
 from raftctl.checks.health import health_of
 from raftctl.cluster.client_load import Load
 from raftctl.cluster.models import NodeStatus, index_of
-from raftctl.cluster.observation import NodeReport, Observation
+from raftctl.cluster.observation import NO_NODE, NodeReport, Observation
 from raftctl.cluster.wording import replication_state
 from raftctl.views.cluster import note_of
 
@@ -105,20 +105,18 @@ class Sampler:
 
 def _node_sample(observed: Observation, before: Observation | None, passed_s: float, report: NodeReport) -> NodeSample:
     status = report.status
-    node = report.node_id
-    replication = None
+    node = report.node_id or NO_NODE
+    replication = observed.replication(node)
+    is_lag_unknown = replication is not None and not replication.is_measured  # the leader knows no entry of the node
     lag = None
+    if not is_lag_unknown:
+        lag = observed.lag(node)
     status_before = None
-    if node is not None:
-        replication = observed.replication(node)
-        is_lag_unknown = replication is not None and not replication.is_measured  # the leader knows no entry of the node
-        if not is_lag_unknown:
-            lag = observed.lag(node)
-        if before is not None:
-            status_before = before.status(node)
+    if before is not None:
+        status_before = before.status(node)
     applied = _applied(status)
     return NodeSample(
-        node=node,
+        node=report.node_id,
         role=observed.role(node),
         state=observed.state(report),
         term=status.term if status is not None else None,
