@@ -34,8 +34,6 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
 def _still_listening(reasons: Mapping[str, str], timeout_s: float) -> dict[str, str]:
     """Return the silent addresses that accept a connection, each with the reason why it gave no status."""
     silent = list(reasons)
-    if not silent:
-        return {}
     accepts = call_all(lambda address: accepts_connections(address, timeout_s), silent)
     return {address: reasons[address] for address, is_listening in zip(silent, accepts, strict=True) if is_listening}
 
