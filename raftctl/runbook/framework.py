@@ -940,8 +940,7 @@ class Run:
         hint = error.hint or self.runbook.attention_hint(self, way_back=way_back)
         if Command("runs resume", self.run_id) not in hint.commands:
             hint = Advice(hint, self.how_to_continue(way_back=way_back))
-        self.ended(CtlError("needs_attention", error.message))  # the journal takes only the code and the message
-        return restated(error, "needs_attention", error.message, hint)
+        return self.ended(restated(error, "needs_attention", error.message, hint))
 
     def ended(self, error: CtlError) -> CtlError:
         """Record in the journal that the run ends with `error`, and return that error."""
