@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.actions.reports.digest_wait import await_digests
 from raftctl.advice import Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, LockHolder
@@ -55,8 +56,6 @@ from raftctl.text import printable
 if TYPE_CHECKING:
     from raftctl.cluster.models import NodeStatus
 
-_READ_S: Final = 600.0
-"""The time for a node to read its log or its data, which is the longest wait that a node accepts."""
 _FAILED_READS: Final = frozenset({"storage_failed", "fatal", "internal"})
 """The errors with which a node reports that it has tried to read its log or its data, and has failed."""
 _ENDPOINT_ONLY: Final = "http"
@@ -206,7 +205,7 @@ def _doubt_about_log(session: Session, params: RejoinParams) -> str:
         CtlError: The node could not be checked.
     """
     try:
-        problems = session.engine.check_log(params.node, wait_s=_READ_S)
+        problems = session.engine.check_log(params.node, wait_s=WAIT_S_MAX)
     except CtlError as error:
         problems = [_reported_fault(params.node, error)]
     if problems is None:  # the node's version has no such check
@@ -223,7 +222,7 @@ def _doubt_about_data(session: Session, node: int) -> str:
     Raises:
         CtlError: The node could not be checked.
     """
-    reply = await_digests(session, [node], None, wait_s=_READ_S)[node]
+    reply = await_digests(session, [node], None, wait_s=WAIT_S_MAX)[node]
     if isinstance(reply, CtlError):
         fault = _reported_fault(node, reply)
         return f"its data fails a check: {fault}"
