@@ -294,8 +294,8 @@ def _carry_out(session: Session, actions: Sequence[Action], outcome: _Outcome, s
     """
     # The only action that has a preparation is a purge, which may need a snapshot first.
     snapshots = [action.first for action in actions if action.first is not None]
+    of_snapshots = _Outcome()
     if snapshots:
-        of_snapshots = _Outcome()
         _carry_out(session, snapshots, of_snapshots, skippable)
         outcome.failed.update(of_snapshots.failed)  # a node whose snapshot has failed gets no purge
 
@@ -312,6 +312,9 @@ def _carry_out(session: Session, actions: Sequence[Action], outcome: _Outcome, s
                 continue
             stopped_by = error
             break
+        if any(result.changed and result.node == action.node for result in of_snapshots.results):
+            # An older node purges by itself after the snapshot, and then reports that the request has changed nothing.
+            sent = msgspec.structs.replace(sent, reply=msgspec.structs.replace(sent.reply, changed=True))
         if sent.reply.observed:
             outcome.results.append(sent.reply)
         else:

@@ -73,6 +73,13 @@ def test_repeated_purge_may_delete_spare_files_unconfirmed():
 
 
 @pytest.mark.full
+def test_purge_reports_a_change_if_its_snapshot_has_done_the_work():
+    ended = simulate("--seed", 1798991615, "--only", "10,11", "--trace")
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "node 1 does [('snapshot', 1)]" in ended.stdout
+
+
+@pytest.mark.full
 def test_snapshot_may_skip_a_node_whose_disk_has_only_just_recovered():
     ended = simulate("--seed", 1798902293, "--only", "55,72,72.0,74,75,77,88,89", "--trace")
     assert ended.returncode == 0, ended.stdout + ended.stderr
