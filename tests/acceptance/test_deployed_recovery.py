@@ -137,7 +137,7 @@ def test_a_backup_is_restored_on_the_machines(machines):
     for node in (2, 3):
         words = {f"{machines.network}2": f"{machines.network}{node}", "CLUSTER_ID": machines[1].status()["cluster_id"]}
         said = page.inline("new-cluster .*--join", words)
-        advice += re.findall(r"raftctl member (?:add|promote) \S*\d", said.stdout + said.stderr)
+        advice += re.findall(r"raftctl member add [^;]*", said.stdout + said.stderr)
         machines[node].start()
     assert_apply_keeps_all(machines)
     for command in advice:
