@@ -36,11 +36,11 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
         """Other code may swallow a cancellation, as `wait_for` does on Python 3.11. So repeat it until the work ends."""
         nonlocal cancellations
         await lock.wait_lost()
-        _update_running(running)
         if task not in _cleaning_up:
             _cleaning_up.add(task)
             task.cancel()
             cancellations += 1
+        _update_running(running)  # before the cancellation takes effect
         await asyncio.sleep(_clean_up_s(lock))
         if _update_running(running):
             logger.warning("the lock %s was lost, but its block is still running; cancelling it until it ends", lock.name)
