@@ -220,7 +220,10 @@ def intact_copy(observed: Observation, leaving: Collection[int], differing: Coll
     staying = [node for node in observed.membership.voters if node not in leaving]
     reporting_damage = [status.node_id for status in observed.statuses if status.is_damaged]
     damaged = [node for node in staying if node in differing or node in reporting_damage]
-    intact = [node for node in (*staying, *leaving) if node not in differing and has_intact_data(observed, node)]
+    # A node that lacks purged entries needs a snapshot, which no damaged node can give it.
+    purged = index_of(observed.leader.purged) if observed.leader is not None else 0
+    complete = {status.node_id for status in observed.statuses if index_of(status.last_log) >= purged} - {*differing}
+    intact = [node for node in (*staying, *leaving) if node in complete and has_intact_data(observed, node)]
     if not damaged or any(node in staying for node in intact):
         return []
     absent = [node for node in staying if node not in damaged]

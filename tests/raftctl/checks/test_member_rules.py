@@ -246,6 +246,10 @@ def test_the_data_must_come_from_an_intact_leader(observed, verdict, advised):
     assert (found.verdict, commands(found)) == (verdict, advised)
 
 
+SHORT = {"last_log": log_id(10)}
+PURGED = {"purged": log_id(50)}
+
+
 @cases(
     "observed, leaving, advised",
     {
@@ -256,6 +260,8 @@ def test_the_data_must_come_from_an_intact_leader(observed, verdict, advised):
         "the other voter is silent": (poll(own={1: DAMAGED}, silent=[2]), [3], ["rejoin-node 1"]),
         "the other voter is recovering": (poll(own={1: DAMAGED, 2: RECOVERING}), [3], ["rejoin-node 1"]),
         "the other voter is blank": (poll(own={1: DAMAGED, 2: BLANK}), [3], ["rejoin-node 1"]),
+        "the other voter needs a snapshot": (poll(leader=3, own={1: DAMAGED, 2: SHORT, 3: PURGED}), [3], ["rejoin-node 1"]),
+        "a node that needs a snapshot": (poll(own={1: DAMAGED | PURGED, 2: DAMAGED, 3: SHORT}), [3], []),
         "a damaged node": (poll(own=dict.fromkeys((1, 2, 3), DAMAGED)), [3], []),
         "a silent node": (poll(own={1: DAMAGED, 2: DAMAGED}, silent=[3]), [3], []),
     },
