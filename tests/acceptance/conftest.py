@@ -90,9 +90,12 @@ def sandbox(make_cluster: ClusterMaker) -> Iterator[Cluster]:
         tool.raftctl("dev", "down", "--purge", code=None)
 
 
-@pytest.fixture(scope="session")
-def standing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Cluster]]:
-    """Hold the cluster that tests share; none before the first of them."""
+@pytest.fixture(scope="module")
+def standing() -> Iterator[list[Cluster]]:
+    """Hold the cluster that the tests of a module share; none before the first of them.
+
+    Each module gets its own, because a lock's ttl appends an entry when it ends, even long after the release.
+    """
     held: list[Cluster] = []
     yield held
     for cluster in held:
