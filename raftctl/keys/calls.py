@@ -128,9 +128,10 @@ class Caller:
                     await self._prepare_retry(call.endpoint, error, call, retries)
 
     async def _identify_cluster(self, retries: Retries) -> None:
-        """Raise if the endpoints are divided. Endpoints that serve keys but hide their status are not asked for it again."""
-        if self.learn_identity is not None and not self.identity.id and not self.endpoints.have_worked:
-            await self._learn_or_wait(self.learn_identity, retries)
+        """Raise if the endpoints are divided. Endpoints that serve keys may hide their status, so they get one more poll."""
+        if (learn := self.learn_identity) is not None and not self.identity.id:
+            self.learn_identity = None if self.endpoints.have_worked else learn
+            await self._learn_or_wait(learn, retries)
         if (division := or_error(self.identity.check_is_one)) is not None:
             raise retries.final(division)
 

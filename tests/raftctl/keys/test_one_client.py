@@ -157,14 +157,26 @@ async def test_a_burst_of_first_calls_asks_for_the_cluster_once(cluster, tmp_pat
     assert [node for _, node, path, _ in cluster.requests if path == "/v1/status"].count(1) == 1
 
 
-def test_endpoints_that_hide_their_status_are_asked_for_it_once(cluster, tmp_path):
+def test_endpoints_that_hide_their_status_are_not_asked_for_it_at_each_call(cluster, tmp_path):
     (tmp_path / "state" / "known-clusters.json").unlink()
     cluster.answers("/v1/status", *[httpx.Response(403) for _ in range(9)], method="GET")
     keys = Keys.from_context()
     keys.put("k", "v")
+    keys.put("k", "v")
     cluster.requests.clear()
     keys.put("k", "v")
     assert [path for _, _, path, _ in cluster.requests] == ["/v1/kv/k"]
+
+
+def test_a_client_whose_first_poll_has_failed_still_learns_its_cluster(cluster, tmp_path):
+    (tmp_path / "state" / "known-clusters.json").unlink()
+    cluster.answers("/v1/status", *[httpx.ReadTimeout("paused")] * 3, method="GET")
+    keys = Keys.from_context()
+    keys.get("k")
+    keys.get("k")
+    replace(cluster, 1)
+    keys.put("k", "v")
+    assert cluster.writes == [OURS]
 
 
 def test_a_call_that_names_its_cluster_follows_no_restore(cluster):
