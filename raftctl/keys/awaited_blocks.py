@@ -8,6 +8,7 @@ import inspect
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from raftctl.keys import blocks
 from raftctl.keys.lease import now
@@ -16,8 +17,8 @@ from raftctl.keys.registration import logger
 from raftctl.keys.store import Store
 
 _CANCEL_EVERY_S: Final = 0.01
-_cleaning_up: Final[set[asyncio.Task[Any]]] = set()
-"""The tasks that a loss has interrupted. An outage costs all locks of a task, and the second must not end its clean-up."""
+_lost_locks: Final[WeakKeyDictionary[asyncio.Task[Any], set[KeyLock]]] = WeakKeyDictionary()
+"""The lost locks whose blocks a task has yet to leave. One cancellation ends them all, so that none ends the clean-up."""
 
 
 class AsyncLock(blocks.BaseLock):
@@ -31,15 +32,16 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
     assert task is not None
     cancellations = 0
     running = {task}  # the tasks that work for the block; one of a `gather` may outlive it
+    lost = _lost_locks.setdefault(task, set())
 
     async def interrupt_at_loss() -> None:
         """Other code may swallow a cancellation, as `wait_for` does on Python 3.11. So repeat it until the work ends."""
         nonlocal cancellations
         await lock.wait_lost()
-        if task not in _cleaning_up:
-            _cleaning_up.add(task)
+        if not lost:
             task.cancel()
             cancellations += 1
+        lost.add(lock)
         _update_running(running)  # before the cancellation takes effect
         await asyncio.sleep(_clean_up_s(lock))
         if _update_running(running):
@@ -56,11 +58,11 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
         try:
             yield AsyncLock(lock)
         except asyncio.CancelledError:
-            if not cancellations or task.cancelling() > earlier_cancellations + cancellations:
-                raise  # else the outer block raises `LockLost`
+            if lost != {lock} or task.cancelling() > earlier_cancellations + cancellations:
+                raise  # else `blocks.locked` raises `LockLost`
         finally:
             running.discard(task)
-            _cleaning_up.discard(task)
+            lost.discard(lock)
             if not _update_running(running):
                 watcher.cancel()
             for _ in range(cancellations):

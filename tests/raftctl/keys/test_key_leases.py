@@ -421,6 +421,28 @@ async def test_the_loss_of_a_second_lock_does_not_end_the_clean_up(model):
     assert cleaned == "up"
 
 
+async def test_catching_the_loss_of_an_inner_lock_does_not_hide_that_of_the_outer_one(model):
+    model.faults = {"GET": [model.hang]}
+    events = []
+    with pytest.raises(LockLost):
+        async with AsyncKeys(URLS).lock("k", ttl_s=2 * HOUR) as outer:
+            await until(lambda: model.endpoints_of("GET"))
+            model.write(None)
+            try:
+                async with AsyncKeys(URLS).lock("k", ttl_s=HOUR):
+                    try:
+                        model.write(None)
+                        await asyncio.Event().wait()
+                    finally:
+                        model.ahead_s = 1.4 * HOUR
+                        await asyncio.sleep(0.05)
+            except LockLost:
+                events.append("worked on")
+            finally:
+                events.append(await asyncio.sleep(0, "cleaned up"))
+    assert (events, outer.is_held, asyncio.current_task().cancelling()) == (["cleaned up"], False, 0)
+
+
 @pytest.mark.parametrize("share", [0.7, 2], ids=["in time", "after a pause"])
 async def test_a_finally_clause_gets_time(model, share):
     with pytest.raises(LockLost):
