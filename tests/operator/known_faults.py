@@ -224,6 +224,13 @@ FAULTS = (
         ("checks.member_rules", "source = source_for(observed, target)", "source = observed.leader"),
     ),
     fault(
+        "incomplete_copy_counts_as_intact",
+        10,
+        "two damaged beside a small disk: member remove",
+        "`member remove` gives up the only complete copy, because a voter that needs a snapshot is undamaged",
+        ("checks.member_rules", "if index_of(status.last_log) >= purged}", "}"),
+    ),
+    fault(
         "purge_goes_beyond_upto",
         3,
         "down with few kept entries: purge-log --upto",

@@ -55,15 +55,22 @@ def _write_ballast(world, size_bytes):
 
 def _damage(world, *nodes):
     """Alter a page in the databases of these nodes, and let each node find that."""
+    _alter_ballast(world, *nodes)
+    _read_ballast(world, *nodes)
 
-    async def read_ballast(running):
-        running.store.get(BALLAST.encode())
 
+def _alter_ballast(world, *nodes):
     _write_ballast(world, 20_000)
     _write(world)
     for node in nodes:
         world.machine(node).damage_ballast()
         _let_first_lead(world)
+
+
+def _read_ballast(world, *nodes):
+    async def read_ballast(running):
+        running.store.get(BALLAST.encode())
+
     for node in nodes:
         world.machine(node).call(read_ballast, 1.0)
     sleep(ELECTION_S)
@@ -224,6 +231,24 @@ def two_damaged_voters(world):
     world.store = "disk"
     _form(world)
     _damage(world, 1, 2)
+    return 3
+
+
+def two_damaged_beside_a_small_disk(world):
+    """Only node 3 has all data. Node 4 is undamaged, but has no space for the snapshot that it needs."""
+    world.store = "disk"
+    _form(world, 4)
+    _alter_ballast(world, 1, 2)
+    world.machine(4).stop(kill=True)
+    _write(world)
+    for node in (1, 2, 3):
+        _type(world, "purge-log", "--upto", "snapshot", "--snapshot", "--node", node)
+    world.machine(4).leave_free(0)
+    _read_ballast(world, 1, 2)
+    _until_noticed()
+    world.machine(4).start()
+    sleep(8 * ELECTION_S)
+    assert world.intact_copies() == {3}
     return 3
 
 

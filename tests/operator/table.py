@@ -197,6 +197,7 @@ _FURTHER = {
         **_each(_OTHERS_DAMAGED, "rejoin-node --discard-old-data", "replace-node"),
         **_each(Cell(5, "nodes 1 and 2 have no intact data"), "member demote", "member remove"),
     },
+    "two damaged beside a small disk": _each(Cell(5, "1 and 2 have no intact data"), "member demote", "member remove"),
     "every copy damaged": {
         "rejoin-node": _OTHERS_DAMAGED._replace(dead_end="every-copy-is-damaged"),
         "doctor": Cell(10, "state_damaged", dead_end="every-copy-is-damaged"),

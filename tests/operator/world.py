@@ -267,8 +267,11 @@ class World:
         return metrics is not None and metrics.state is ServerState.LEADER
 
     def intact_copies(self):
-        """Return the members that hold undamaged data."""
-        return {node for node in self.members if self.machine(node).has_intact_copy}
+        """Return the members that hold undamaged data. One that needs a snapshot is no copy if that would be damaged."""
+        intact = {node for node in self.members if self.machine(node).has_intact_copy}
+        engines = {node: one for node, one in self.engines().items() if node in self.members}
+        purged = min((one.purged.index for node, one in engines.items() if self.machine(node).is_damaged), default=0)
+        return {node for node in intact if node not in engines or engines[node].last_log.index >= purged}
 
     def illness(self):
         """Return why the cluster is not healthy and at rest; "" if it is."""
