@@ -89,7 +89,8 @@ class BaseKeys:
         """Return a client with the endpoints, the credentials and the cluster that raftctl would use.
 
         That is the cluster to which the context is bound, or else that of most endpoints at the first call. The client uses
-        no other one, except its successor after a restore or a recovery.
+        no other one, except its successor after a restore or a recovery. If the endpoints that answer that first call are
+        divided between clusters, every call raises `ConfigError`; correct the endpoints, and make a new client.
 
         Args:
             name: A context of raftctl. None means the current one. Variables such as `RAFTCTL_TOKEN` apply too.
