@@ -122,6 +122,7 @@ class Retries:
         self._node_timeout_s = math.inf
         self._timeouts = 0
         self._rounds_with_gap = 0
+        self._rounds_with_other_server = 0
         self._pause_s = _FIRST_PAUSE_S
         call.errors = {}
 
@@ -186,7 +187,9 @@ class Retries:
         """Return the error that ends the call after a round with these errors, if there is one."""
         gaps = [error for error in errors if error.meaning.has(Trait.GAP)]
         if not gaps:
-            return errors[0] if all(map(self._is_hopeless, errors)) else None
+            self._rounds_with_other_server += all(map(_is_success_of_other_server, errors))
+            is_lasting = all(map(self._is_hopeless, errors)) or self._rounds_with_other_server >= BALANCER_TRIES
+            return errors[0] if is_lasting else None
         gap = min(gaps, key=lambda error: error.meaning.is_lasting)
         is_electing = any(error.meaning.has(Trait.ELECTION) for error in errors)
         may_return = not self._call.cluster and not all(map(self._is_hopeless, errors))
@@ -246,6 +249,11 @@ def _weight(error: CtlError) -> tuple[bool, ...]:
         error.code == "timed_out",
         not _is_silence(error),
     )
+
+
+def _is_success_of_other_server(error: CtlError) -> bool:
+    """Return whether a write got a success that no node has sent, such as a sign-in page. Waiting does not cure that."""
+    return error.code == "unclear_answer" and (error.status or 0) < HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def is_other_server(error: CtlError) -> bool:

@@ -11,6 +11,7 @@ from raftctl.client.http import Http
 from raftctl.errors import CtlError
 from raftctl.keys import AsyncKeys, ConfigError, ForwardToLeader, Keys, OutcomeUnknown, RaftError, Unavailable
 from raftctl.keys.engine_client import EngineClient
+from raftctl.keys.retries import BALANCER_TRIES
 from raftctl.keys.threads import ThreadDriver, run
 from tests.raftctl.fake_cluster import REFUSED, FakeCluster, log_id, node_of, problem, url
 
@@ -57,6 +58,10 @@ def answer(cluster, *answers):
     cluster.answers("/v1/kv/k", *answers, method="PUT")
 
 
+def sign_in_page():
+    return httpx.Response(200, html="Sign in")
+
+
 def lose_reply(cluster, later_writes=0):
     def write_and_fail(request):
         cluster._key_value(request)
@@ -78,6 +83,12 @@ FAULTS = {
     "a lost reply and 65,535 later writes": (lambda cluster: lose_reply(cluster, 65_535), None, [OURS]),
     "a lost reply and 65,536 later writes": (lambda cluster: lose_reply(cluster, 65_536), OutcomeUnknown, [OURS, OURS]),
     "a balancer's 503": (lambda cluster: answer(cluster, httpx.Response(503, html="no server")), None, [OURS]),
+    "one sign-in page": (lambda cluster: answer(cluster, sign_in_page()), None, [OURS]),
+    "a sign-in page at every endpoint": (
+        lambda cluster: answer(cluster, *[sign_in_page() for _ in range(3 * BALANCER_TRIES)]),
+        OutcomeUnknown,
+        [],
+    ),
     "an election": (lambda cluster: answer(cluster, *[problem(503, "no_leader")] * 7), None, [OURS]),
     "no leader": (lambda cluster: cluster.lead(None), Unavailable, []),
     "a lost reply, then no leader": (
