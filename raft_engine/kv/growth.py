@@ -13,6 +13,8 @@ from raft_engine.kv.store import KeyValueStore
 
 SMALL_VALUE_BYTES: Final = 4 * 1024
 """The largest value with a ttl that may use the reserve."""
+LOCK_VALUE_BYTES: Final = 512
+"""The largest value that counts as a lock's. It names a user and a host, whose name has at most 253 characters."""
 OWN_RECORDS: Final = frozenset({LOCK_KEY, PAST_RUNS_KEY, RECORD_KEY})
 """The keys that raftctl writes for itself. Their prefix would bound nothing: without tokens, every client may use it."""
 SHORT_IDEMPOTENCY_KEY_BYTES: Final = 64
@@ -26,8 +28,10 @@ class Growth(enum.Enum):
     """Deletions, checks and raftctl's own records."""
     RENEWAL = enum.auto()
     """A new ttl for a key. It adds a record only if the key has no ttl yet."""
+    LOCKING = enum.auto()
+    """A tiny put with a ttl that only creates its key, as a lock makes it."""
     EXPIRING = enum.auto()
-    """A small put with a ttl."""
+    """Any other small put with a ttl."""
     LASTING = enum.auto()
     """Any other command with a put, even one that replaces a value."""
 
@@ -37,8 +41,11 @@ def growth_of(command: Command) -> Growth:
     first, *rest = command.operations
     if [operation.key for operation in rest] == [record_key(first.key), FLAG_KEY]:
         is_small = all(len(operation.value) <= SMALL_VALUE_BYTES for operation in command.operations)
-        if is_small and first.kind in {PUT, CHECK}:
-            return Growth.EXPIRING if first.kind == PUT else Growth.RENEWAL
+        if is_small and first.kind == CHECK:
+            return Growth.RENEWAL
+        if is_small and first.kind == PUT:
+            is_like_lock = first.condition == ABSENT and len(first.value) <= LOCK_VALUE_BYTES
+            return Growth.LOCKING if is_like_lock else Growth.EXPIRING
     if all(operation.key in OWN_RECORDS for operation in command.operations if operation.kind == PUT):
         return Growth.NONE
     return Growth.LASTING

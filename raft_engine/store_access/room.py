@@ -21,8 +21,10 @@ OVERDRAFT_BYTES: Final = 10 * 1024 * 1024
 """The part of the reserve that writes in progress may use. A write waits only if half of it would do, so its wait ends
 even if a little reclaimable space is never freed.
 """
-EXPIRING_SHARE: Final = 5
-"""Small puts with a ttl may use the reserve divided by this number. The default leaves `BULK_RESERVE_BYTES` for a rebuild."""
+LOCKING_SHARE: Final = 5
+"""Locks may use the reserve divided by this number. The default leaves `BULK_RESERVE_BYTES` for a rebuild."""
+EXPIRING_SHARE: Final = 10
+"""The same for other small puts with a ttl. They leave about as much for locks as a burst of writes can overdraw for good."""
 DELETING_SHARE: Final = 3
 """The same for what deletions and checks take: their entries, and the results that the store remembers."""
 
@@ -38,17 +40,23 @@ UNLIMITED: Final = Room(sys.maxsize, sys.maxsize)
 
 
 class RoomReport(msgspec.Struct, frozen=True):
-    """A node's room for the entries after the index `applied`: for `lasting` puts, small `expiring` ones, and `deleting`."""
+    """A node's room for the entries after the index `applied`, for each class of `Growth`.
+
+    Release 0.8.0 has one room for all small puts with a ttl. That room keeps its name on the wire, and is the room for locks.
+    """
 
     applied: int
     lasting: Room
-    expiring: Room
+    locking: Room = msgspec.field(name="expiring")
     deleting: Room
+    expiring: Room | None = msgspec.field(name="other_expiring", default=None)
 
     def room_for(self, growth: Growth) -> Room:
         if growth is Growth.NONE:
             return self.deleting
-        return self.lasting if growth is Growth.LASTING else self.expiring
+        if growth is Growth.EXPIRING:
+            return self.expiring or self.locking
+        return self.lasting if growth is Growth.LASTING else self.locking
 
 
 class Space(NamedTuple):
@@ -105,4 +113,10 @@ class Space(NamedTuple):
             )
 
         setting = self.setting_bytes
-        return RoomReport(self.applied, room(0), room(setting // EXPIRING_SHARE), room(setting // DELETING_SHARE))
+        return RoomReport(
+            self.applied,
+            lasting=room(0),
+            locking=room(setting // LOCKING_SHARE),
+            deleting=room(setting // DELETING_SHARE),
+            expiring=room(setting // EXPIRING_SHARE),
+        )

@@ -17,14 +17,14 @@ from raft_engine.server.node_config import RESERVE_BYTES
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.store_access import reserve, voter_rooms
 from raft_engine.store_access.own_space import purges_automatically, unneeded_upto
-from raft_engine.store_access.room import Room, Space
+from raft_engine.store_access.room import Room, RoomReport, Space
 from raft_engine.types.log_id import LogId
 from tests.polling import DEADLINE_S, until
 from tests.server.node_cluster import Cluster, hand_over, operations, put, verdict
 
 pytestmark = pytest.mark.slow
 MIB = 2**20
-AMPLE, NEAR, FULL, EXHAUSTED = 10_000 * MIB, 60 * MIB, 40 * MIB, 24 * MIB
+AMPLE, NEAR, FULL, LEFT_FOR_LOCKS, EXHAUSTED = 10_000 * MIB, 60 * MIB, 45 * MIB, 40 * MIB, 24 * MIB
 OK, REFUSED = (200, None), (507, "no_space")
 
 
@@ -181,7 +181,22 @@ async def test_missing_reports_refuse_nothing_on_an_ample_disk(started):
 
 def test_puts_with_a_ttl_leave_the_space_for_a_rebuild():
     space = Space(0, BULK_RESERVE_BYTES + 5 * MIB, reclaimable_bytes=0, unwritten_bytes=0, setting_bytes=RESERVE_BYTES)
-    assert space.report(space.surplus_bytes).expiring == Room(0, 0)
+    assert space.report(space.surplus_bytes).locking == Room(0, 0)
+
+
+async def test_other_puts_with_a_ttl_leave_room_for_locks(started):
+    cluster = await started()
+    await cluster.leave(LEFT_FOR_LOCKS, LEFT_FOR_LOCKS, LEFT_FOR_LOCKS)
+    for number in (1, 2):
+        assert verdict(await put(cluster, number, "session?ttl=1h")) == REFUSED
+        assert verdict(await put(cluster, number, f"lock{number}?ttl=1h", **{"if-none-match": "*"})) == OK
+
+
+def test_a_report_of_release_08_has_one_room_for_all_puts_with_a_ttl():
+    rooms = {name: {"now": size, "soon": size} for size, name in enumerate(["lasting", "expiring", "deleting"])}
+    report = msgspec.convert({"applied": 7, **rooms}, RoomReport)
+    assert report.room_for(Growth.LOCKING) == report.room_for(Growth.EXPIRING) == Room(1, 1)
+    assert rooms.items() <= msgspec.to_builtins(report).items()
 
 
 async def test_the_quorum_decides(started):
