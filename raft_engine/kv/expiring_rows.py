@@ -11,7 +11,11 @@ from raft_engine.kv.blocks import PAGE_BYTES, Row
 _ROWS_PER_RECORD: Final = 8
 """If a page has this many rows for each record of the store, listing all records is cheaper than a lookup for each row."""
 FEW_RECORDS = 1000
-"""Up to this number of records, the expiring keys are found through them, without reading the permanent keys."""
+"""The expiring keys are found through all records if those number at most this, or no more than the keys of the page.
+Otherwise the record of each key of the page is looked up.
+"""
+_LOOKED_UP_TOGETHER: Final = 16
+"""Few rows are read at a time, because their values may be large."""
 
 
 class Ttl(NamedTuple):
@@ -30,12 +34,14 @@ class KeyRange(NamedTuple):
 
     Attributes:
         first_rows: Returns up to a number of rows, and a key if there are more.
+        first_keys: Does the same without reading any value.
         look_up: Returns the rows of those keys that exist.
     """
 
     prefix: bytes
     start: bytes
     first_rows: Callable[[int], tuple[list[Row], bytes | None]]
+    first_keys: Callable[[int], tuple[list[bytes], bytes | None]]
     look_up: Callable[[Sequence[bytes]], Iterable[Row]]
 
 
@@ -44,14 +50,15 @@ def page_with_expiry(keys: KeyRange, records: KeyRange, limit: int, *, only_expi
     if not only_expiring:
         rows, following = keys.first_rows(limit)
         return rows, following, _ttls_of(rows, _records_for(rows, records))
-    record_rows, more_records = records.first_rows(FEW_RECORDS)
+    page_keys, following = keys.first_keys(limit)
+    record_rows, more_records = records.first_rows(max(FEW_RECORDS, len(page_keys)))
     if more_records is None:
-        rows, following = _rows_named_by(record_rows, keys, limit)
+        following = None  # the records name every expiring key, also beyond this page
     else:
-        rows, following = keys.first_rows(limit)
-        record_rows = _records_for(rows, records)
+        record_rows = list(records.look_up([record_key(key) for key in page_keys]))
+    rows, cut_after = _rows_named_by(record_rows, keys, limit)
     ttls = _ttls_of(rows, record_rows)
-    return [row for row in rows if row[0] in ttls], following, ttls
+    return [row for row in rows if row[0] in ttls], cut_after or following, ttls
 
 
 def _records_for(rows: Sequence[Row], records: KeyRange) -> list[Row]:
@@ -66,12 +73,13 @@ def _rows_named_by(record_rows: Iterable[Row], keys: KeyRange, limit: int) -> tu
     named = [key for key, _ in expiring_revisions(record_rows) if key >= keys.start and key.startswith(keys.prefix)]
     rows: list[Row] = []
     size = 0
-    for key in sorted(named):
-        if len(rows) == limit or size >= PAGE_BYTES:
-            return rows, rows[-1][0]
-        for row in keys.look_up([key]):  # one at a time, because the values may be large
+    named.sort()
+    for at in range(0, len(named), _LOOKED_UP_TOGETHER):
+        for row in sorted(keys.look_up(named[at : at + _LOOKED_UP_TOGETHER])):
+            if len(rows) == limit or size >= PAGE_BYTES:
+                return rows, rows[-1][0]
             rows.append(row)
-            size += len(key) + len(row[1])
+            size += len(row[0]) + len(row[1])
     return rows, None
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from itertools import islice, takewhile
 
 from raft_engine.common.ttl_keys import RECORD_PREFIX
@@ -90,16 +91,23 @@ class MemoryStore(KeyValueStore):
             return page_with_expiry(self._range(prefix, after), records, limit, only_expiring=only_expiring)
 
     def _range(self, prefix: bytes, after: bytes) -> KeyRange:
-        return KeyRange(prefix, after + b"\0", lambda limit: cut_to_page(*self._scan(prefix, after, limit)), self._rows_of)
+        def first_rows(limit: int) -> tuple[list[Row], bytes | None]:
+            return cut_to_page(*self._scan(prefix, after, limit))
+
+        return KeyRange(prefix, after + b"\0", first_rows, partial(self._scan_keys, prefix, after), self._rows_of)
 
     def _scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
+        keys, following = self._scan_keys(prefix, after, limit)
+        return self._rows_of(keys), following
+
+    def _scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         assert limit >= 1
         from_prefix = after < prefix
         candidates = self._keys.following(prefix if from_prefix else after, inclusive=from_prefix)
         keys = list(islice(takewhile(lambda key: key.startswith(prefix), candidates), limit + 1))
         page = keys[:limit]
         next_after = page[-1] if len(keys) > limit else None
-        return self._rows_of(page), next_after
+        return page, next_after
 
     def _rows_of(self, keys: Iterable[bytes]) -> list[Row]:
         return [(key, *item) for key in keys if (item := self._items.get(key))]

@@ -14,6 +14,7 @@ from raft_engine.kv.disk import listing
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
 from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.kv.sqlite import tables
 from tests.kv.entries import Log
 
 
@@ -65,6 +66,25 @@ def test_exactly_the_rows_with_a_ttl_are_named(log, touched, monkeypatch):
         rows, after, _ = log.store.scan_with_expiry(b"k", after, touched // 8, only_expiring=True)
         listed += [key for key, _, _ in rows]
     assert listed == sorted(expected)
+
+
+@pytest.mark.parametrize("kind", ["disk"])
+@pytest.mark.parametrize("limit", [5, 1000], ids=["more records than a page", "fewer"])
+def test_a_list_of_expiring_keys_reads_no_permanent_value(log, monkeypatch, limit):
+    monkeypatch.setattr(expiring_rows, "FEW_RECORDS", 10)
+    expiring = [b"k%03d" % number for number in range(0, 90, 2)]
+    for key in expiring:
+        log.append(encode_expiring_put(key, b"", 5000))
+        log.put(key + b"-permanent")
+    log.store.flush()
+    read = []
+    verify = tables.checked_item
+    monkeypatch.setattr(tables, "checked_item", lambda key, *row: read.append(key) or verify(key, *row))
+    monkeypatch.setattr(listing, "library_path", lambda: None)
+    after = b""
+    while after is not None:
+        after = log.store.scan_with_expiry(b"k", after, limit, only_expiring=True)[1]
+    assert [key for key in read if key.startswith(b"k")] == expiring
 
 
 @pytest.mark.parametrize("kind", ["disk"])

@@ -95,7 +95,7 @@ class Span(msgspec.Struct, frozen=True):
         return page_with_expiry(self.as_range(), records.as_range(), limit, only_expiring=only_expiring)
 
     def as_range(self) -> KeyRange:
-        return KeyRange(self.prefix, self.start, self.rows, self.look_up)
+        return KeyRange(self.prefix, self.start, self.rows, self.keys, self.look_up)
 
     def look_up(self, keys: Sequence[bytes]) -> Iterator[Row]:
         """Yield the rows of some keys of this span, in any order."""
