@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from threading import Lock
 from typing import Final, NamedTuple
@@ -149,8 +149,21 @@ def encode_expiry(store: KeyValueStore, due: Iterable[StoredRecord]) -> tuple[by
     return encode_operations(operations), key_count
 
 
+def encode_orphan_removal(store: KeyValueStore, records: Sequence[StoredRecord]) -> tuple[bytes, int]:
+    """Return the command that deletes the records whose keys do not exist, and their number. This function blocks.
+
+    The command deletes no key, and fails as a whole if one of those records or keys was written since it was read.
+    """
+    absent = store.find_absent([stored.record.key for stored in records])
+    operations: list[Operation] = []
+    for stored in records:
+        if stored.record.key in absent:
+            operations += [Delete(stored.key, Condition(stored.revision)), Check(stored.record.key, None)]
+    return encode_operations(operations) if operations else b"", len(absent)
+
+
 def is_expiry(data: bytes) -> bool:
-    """Return whether an entry's data is a command of `encode_expiry`, or the deletion of the flag that follows the last one."""
+    """Return whether an entry's data is one of the two commands above, or the deletion of the flag that follows the last one."""
     command = decode_command(data)
     if isinstance(command, BadCommand) or command.idempotency_key is not None:
         return False

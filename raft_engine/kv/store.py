@@ -197,6 +197,10 @@ class KeyValueStore(ABC):
         """
         return False
 
+    def find_absent(self, keys: Sequence[bytes]) -> set[bytes]:
+        """Return those of `keys` that do not exist. No value is read from a disk."""
+        return {key for key in keys if self.get(key) is None}
+
     @abstractmethod
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         """Return the first keys that begin with `prefix` and come after `after`, with value and
@@ -221,7 +225,7 @@ class KeyValueStore(ABC):
     def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool = False) -> ExpiryPage:
         """Like `scan`, but return about 4 MiB of rows, and also the ttls that they have in the same state.
 
-        With `only_expiring`, permanent keys are left out, so a page may be empty even if more pages follow.
+        With `only_expiring`, permanent values are not read, and a page may be empty even if more pages follow.
         """
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:

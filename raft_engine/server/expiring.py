@@ -8,7 +8,8 @@ A key never expires early, for three reasons:
   it does not matter how long the deletion takes to reach the log, or whether its author still leads.
 - The clock advances only after a linearizable read, that is, while an owner could have renewed its key.
 
-A *pass* reads all records once, page by page.
+A *pass* reads all records once, page by page. The record of a deleted key is an *orphan*. The leader removes orphans in
+slower passes of their own, so that looking up every key delays no expiry.
 """
 
 from __future__ import annotations
@@ -26,7 +27,15 @@ from raft_engine.api.raft import Raft
 from raft_engine.common.ttl_keys import FLAG_KEY
 from raft_engine.errors import RaftError
 from raft_engine.kv.commands import Applied, Condition, encode_delete
-from raft_engine.kv.expiry import STEP_MAX_S, AgeClock, ExpiryCounts, StoredRecord, encode_expiry, read_records
+from raft_engine.kv.expiry import (
+    STEP_MAX_S,
+    AgeClock,
+    ExpiryCounts,
+    StoredRecord,
+    encode_expiry,
+    encode_orphan_removal,
+    read_records,
+)
 from raft_engine.kv.prefix_deletion import YIELD_S
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.store_access.store_reads import check_absence_is_proved, check_can_apply, read_off_loop
@@ -37,14 +46,24 @@ PAGE_RECORDS = 1000
 SCAN_PAUSE_FACTOR: Final = 7
 """The pause after reading records that are not due, in multiples of that read: it gets an eighth of the time."""
 SCAN_PAUSE_MAX_S: Final = 0.1
+ORPHANS_EVERY_S = 2.0
+"""The time between two passes for orphans. It exceeds the shortest ttl, for which raftctl expects a record to live."""
+ORPHAN_PAUSE_FACTOR: Final = 31
+"""The pause after reading records that are no orphans, in multiples of that read."""
+ORPHAN_PAUSE_MAX_S: Final = 10.0
 
 logger = logging.getLogger("raft_engine.node")
 
 
 class _Pass(NamedTuple):
-    """What a complete pass found: the flag's revision at its start, and when the first remaining record is due."""
+    """What a complete pass found.
 
-    flag_revision: int
+    Attributes:
+        version: The flag's revision and the number of removed orphans at its start. Both stay while no record changes.
+        next_due_s: When the first remaining record is due.
+    """
+
+    version: tuple[int, int]
     next_due_s: float
 
 
@@ -70,6 +89,11 @@ class Expirer:
         self._last_pass: _Pass | None = None
         self._swept_upto_s = 0.0
         """The time on the clock up to which all due keys are deleted, or were another leader's to delete."""
+        self._removed_orphans = 0
+        self._orphans_sought_at = 0
+        """The last applied index when the last pass for orphans began."""
+        self._orphans_removed_upto = 0
+        """While this is the last applied index, there is no orphan."""
         self._has_failed = False
 
     async def run(self) -> None:
@@ -77,10 +101,12 @@ class Expirer:
         has_ticked = asyncio.Event()
         ticking = asyncio.create_task(self._keep_ticking(has_ticked), name="raft-expiry-clock")
         sweeping = asyncio.create_task(self._keep_sweeping(has_ticked), name="raft-expiry-pass")
+        removing = asyncio.create_task(self._keep_removing_orphans(), name="raft-expiry-orphans")
         try:
             await self._raft.wait_over()
         finally:
             ticking.cancel()
+            removing.cancel()
             sweeping.cancel()
             self._forget_pass()
 
@@ -97,6 +123,12 @@ class Expirer:
             has_ticked.clear()
             with self._retried():
                 await self.sweep()
+
+    async def _keep_removing_orphans(self) -> None:
+        while True:
+            await asyncio.sleep(ORPHANS_EVERY_S)
+            with self._retried():
+                await self.remove_orphans()
 
     @contextmanager
     def _retried(self) -> Iterator[None]:
@@ -162,7 +194,8 @@ class Expirer:
         if flag_revision is None or not self._leads:
             return
         last = self._last_pass
-        if last is not None and last.flag_revision == flag_revision and self._clock.now_s < last.next_due_s:
+        version = (flag_revision, self._removed_orphans)
+        if last is not None and last.version == version and self._clock.now_s < last.next_due_s:
             self._note_swept(self._clock.now_s)
             return
         begun_on_clock_s = self._clock.now_s
@@ -179,7 +212,7 @@ class Expirer:
         if not record_count:
             # A record that the pass has missed was written after `flag_revision`, and so has changed the flag.
             await self._write(encode_delete(FLAG_KEY, Condition(flag_revision)))
-        self._last_pass = _Pass(flag_revision, next_due_s)
+        self._last_pass = _Pass(version, next_due_s)
         self._counts.records = record_count
         self._counts.pass_s = time.monotonic() - begun
         self._note_swept(begun_on_clock_s)
@@ -187,7 +220,7 @@ class Expirer:
     async def _sweep_page(self, after: bytes) -> tuple[list[float], bytes | None]:
         """Delete what is due in the next page. Return when its other records are due, and where the next page begins."""
         store = self._store
-        limit = min(PAGE_RECORDS, store.changes_max // 2)  # a record and a key for each
+        limit = self._page_records
         while True:
             check_absence_is_proved(store)
             begun = time.monotonic()
@@ -217,12 +250,52 @@ class Expirer:
 
     async def _delete(self, due: list[StoredRecord], *, is_last: bool) -> bool:
         """Delete records and their keys in one entry, and return whether its conditions held."""
+        data, key_count = await read_off_loop(self._store, partial(encode_expiry, self._store, due))
+        is_applied = await self._write_page(data, is_last=is_last)
+        if is_applied:
+            self._counts.expired += key_count
+        return is_applied
+
+    async def remove_orphans(self) -> None:
+        """Make a pass for orphans if this node leads, unless no entry can have left one.
+
+        A record that is newer than the previous pass waits for the next pass. So a busy lock, whose key comes and goes,
+        makes no command fail. If a command fails nevertheless, the next pass tries again.
+
+        Raises:
+            RaftError: A deletion was refused or has an unknown outcome, or the store cannot be read.
+        """
+        store = self._store
+        if self._flag_revision is None or not self._leads or store.last_applied.index == self._orphans_removed_upto:
+            return
+        old_upto, self._orphans_sought_at = self._orphans_sought_at, store.last_applied.index
+        after: bytes | None = b""
+        while after is not None:
+            if not self._leads:
+                return
+            check_absence_is_proved(store)
+            begun = time.monotonic()
+            records, after = await read_off_loop(store, partial(read_records, store, after, self._page_records))
+            old = [stored for stored in records if stored.revision <= old_upto]
+            data, orphan_count = await read_off_loop(store, partial(encode_orphan_removal, store, old))
+            read_s = time.monotonic() - begun
+            if orphan_count and await self._write_page(data, is_last=after is None):
+                self._removed_orphans += orphan_count
+            if after is not None:
+                share_kept = 1 - orphan_count / max(1, len(records))
+                await asyncio.sleep(min(ORPHAN_PAUSE_FACTOR * read_s * share_kept, ORPHAN_PAUSE_MAX_S))
+        self._orphans_removed_upto = old_upto
+
+    @property
+    def _page_records(self) -> int:
+        return max(1, min(PAGE_RECORDS, self._store.changes_max // 2))  # a record and a key for each
+
+    async def _write_page(self, data: bytes, *, is_last: bool) -> bool:
+        """Write the command for one page, and return whether its conditions held. Clients go first before the next page."""
         store = self._store
         applied_before = store.last_applied.index
-        data, key_count = await read_off_loop(store, partial(encode_expiry, store, due))
         if not await self._write(data):
             return False
-        self._counts.expired += key_count
         if not is_last:
             others_are_writing = store.last_applied.index - applied_before > 1
             await read_off_loop(store, partial(store.yield_to_writers, YIELD_S, are_active=others_are_writing))

@@ -180,6 +180,63 @@ async def test_the_record_of_a_deleted_key_goes_when_it_is_due(one):
     assert (one.stored(), one.nodes[1].expiry.expired) == ([], 0)
 
 
+async def remove_orphans(cluster, passes=2):
+    for _ in range(passes):
+        await cluster.pass_time(0)
+        await cluster.expirers[cluster.leader()].remove_orphans()
+    await cluster.pass_time(0)
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+async def test_the_records_of_deleted_keys_go_long_before_they_are_due(one, monkeypatch, is_stored):
+    monkeypatch.setattr(expiring, "PAGE_RECORDS", 2)
+    for key in "abcde":
+        await one.write(key, "24h")
+    await remove_orphans(one)
+    for key in "abce":
+        await one.ask("DELETE", 1, f"/v1/kv/{key}")
+    if is_stored and one.nodes[1].store.is_on_disk:
+        one.nodes[1].store.flush()
+    await remove_orphans(one, passes=1)
+    assert one.stored() == [b"d", FLAG_KEY, record_key(b"d")]
+    await one.ask("DELETE", 1, "/v1/kv/d")
+    await remove_orphans(one, passes=1)
+    assert one.stored() == []
+    assert one.nodes[1].expiry.expired == 0
+
+
+async def test_a_new_record_of_a_deleted_key_waits_for_the_second_pass(one):
+    await one.write("k", "24h")
+    await one.ask("DELETE", 1, "/v1/kv/k")
+    await remove_orphans(one, passes=1)
+    assert record_key(b"k") in one.stored()
+    await remove_orphans(one, passes=1)
+    assert one.stored() == []
+
+
+async def test_a_key_that_returns_just_ahead_of_the_removal_keeps_its_ttl(one):
+    await one.write("k", "24h")
+    await one.ask("DELETE", 1, "/v1/kv/k")
+    before_next_write(one, lambda: one.write("k"))
+    await remove_orphans(one)
+    await one.expect_end_after(5)
+
+
+async def test_a_key_that_the_read_has_missed_keeps_its_ttl(one, monkeypatch):
+    await one.write("k")
+    monkeypatch.setattr(one.nodes[1].store, "find_absent", set)
+    await remove_orphans(one)
+    await one.expect_end_after(5)
+
+
+async def test_an_idle_node_stops_looking_for_orphans(one, monkeypatch):
+    await one.write("k", "24h")
+    await remove_orphans(one)
+    monkeypatch.setattr(expiring, "read_records", None)
+    await remove_orphans(one)
+    assert b"k" in one.stored()
+
+
 async def test_a_short_ttl_is_noticed_beside_a_long_one(one):
     await one.write("long", "24h")
     await one.pass_time(2)

@@ -617,6 +617,9 @@ class DiskStore(KeyValueStore, SendsFile):
         self._per_thread.blocks_read = blocks
         return blocks > blocks_before
 
+    def find_absent(self, keys: Sequence[bytes]) -> set[bytes]:
+        return self._read_span(b"", b"", lambda span: span.find_absent(keys))
+
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         assert limit >= 1
         return self._read_span(prefix, after, lambda span: span.rows(limit))

@@ -35,6 +35,7 @@ _ARRAY_32: Final = b"\xdd"
 """The first byte of an array in msgpack whose length follows in four bytes."""
 _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
+_KEYS_AMONG: Final = f"SELECT key FROM items WHERE key IN ({', '.join('?' * ROWS_PER_STATEMENT)})"  # noqa: S608 (placeholders only)
 _JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key, char(10)) AS BLOB) FROM ({_KEYS})"  # noqa: S608 (constants)
 _JOINED_SIZES: Final = """SELECT group_concat(hex(key), ' '), group_concat(size, ' ') FROM (
     SELECT key, ifnull(length(key) + length(value), 0) AS size FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?)"""
@@ -104,6 +105,16 @@ class Span(msgspec.Struct, frozen=True):
         unchanged = sorted(key for key in keys if key not in self.changes)
         for at in range(0, len(unchanged), ROWS_PER_STATEMENT):
             yield from rows_of(self.connection, self.path, unchanged[at : at + ROWS_PER_STATEMENT])
+
+    def find_absent(self, keys: Sequence[bytes]) -> set[bytes]:
+        """Return those keys of this span that do not exist. Only the index is read."""
+        absent = {key for key in keys if self.changes.get(key) is None}
+        unchanged = sorted(absent - self.changes.keys())
+        for at in range(0, len(unchanged), ROWS_PER_STATEMENT):
+            some = unchanged[at : at + ROWS_PER_STATEMENT]
+            padding = [None] * (ROWS_PER_STATEMENT - len(some))  # NULL matches nothing
+            absent.difference_update(key for (key,) in self.connection.execute(_KEYS_AMONG, [*some, *padding]))
+        return absent
 
     def packed_rows(self, limit: int) -> tuple[object, bytes | None]:
         """Like `rows`, but for a reply in msgpack. Blocks without a change are not decoded, and the
