@@ -52,7 +52,8 @@ async def _outcome_or_error(member: Member, upto: int) -> TriggerOutcome | RaftE
 async def _purge_and_start(member: Member, upto: int) -> TriggerOutcome:
     needed = (member.full_disk or FullDisk()).needed_bytes
     # Some file systems count the blocks of a deleted file as free only later, so the space is measured first.
-    free_before = await in_thread(member.data_dir.free_bytes)
+    free_before = 0 if member.is_over_quota else await in_thread(member.data_dir.free_bytes)
+    space = "disk quota" if member.is_over_quota else "free space"
     freed = await member.purge_full_disk(upto)
     if freed is None:  # a retry has started the engine first, and that engine may fail at any moment
         with suppress(Fatal):
@@ -67,6 +68,9 @@ async def _purge_and_start(member: Member, upto: int) -> TriggerOutcome:
         if member.final_failure():
             message = f"{done}, but the state machine cannot continue in this process"
             raise StorageFailed(message, hint="restart the process of this node") from error
+        if member.is_over_quota:
+            hint = "raise the quota; the node then returns by itself"
+            raise StorageFailed(f"{done}, and the node is still at its disk quota", hint=hint) from error
         advice = to_make_space(await in_thread(member.data_dir.free_bytes), needed)
         raise StorageFailed(f"{done}, and the disk is still too full for the engine", hint=advice) from error
 
@@ -77,7 +81,7 @@ async def _purge_and_start(member: Member, upto: int) -> TriggerOutcome:
         detail = f"purged up to {purged}" if purged else "no entry was purged"
     detail += ", and started the engine"
     if free_before + freed < needed:
-        detail += f", which may stop again without {human_bytes(needed - free_before - freed)} more of free space"
+        detail += f", which may stop again without {human_bytes(needed - free_before - freed)} more of {space}"
     return TriggerOutcome(True, outcome.observed, detail, outcome.effective | {"freed_bytes": freed})
 
 

@@ -236,6 +236,11 @@ class Member:
             return FullDisk() if is_disk_full(self.error) else None
         return self._full_disk
 
+    @property
+    def is_over_quota(self) -> bool:
+        """Whether a quota keeps the engine from running. The file system's free space is then of no use to the node."""
+        return isinstance(self.error, StorageFailed) and self.error.error_name == "EDQUOT"
+
     def final_failure(self) -> str | None:
         """Return why the engine failed, unless the cause may pass."""
         error = self.error

@@ -135,7 +135,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         full_disk=_full_disk_body(full_disk),
         fatal=fatal,
         fatal_code=node.fatal_code if fatal else None,
-        free_bytes=counts.free_bytes,
+        free_bytes=0 if node.member.is_over_quota else counts.free_bytes,
         log_bytes=UNSET if log_bytes is None else log_bytes,
         reserve=reserve_body(node) or UNSET,
         kv=schema.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes or UNSET),

@@ -416,6 +416,8 @@ def _frees_space(status: NodeStatus, disk: FullDisk) -> Finding:
         return finding("frees-space", True, f"node {node} is still measuring its log, and will decide itself", required)
     if disk.purgeable_bytes:
         return finding("frees-space", True, f"node {node} can free up to {human_bytes(disk.purgeable_bytes)}", required)
+    if status.is_over_quota:
+        return finding("frees-space", True, f"node {node} can free nothing, and needs a higher disk quota", required)
     why = "its snapshot covers no whole log file" if status.snapshot else "it has no snapshot"
     measured = (
         f"node {node} has {human_bytes(free)} of the {human_bytes(disk.needed_bytes)} of free space that it needs, and {why}"

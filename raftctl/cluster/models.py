@@ -415,6 +415,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         return split_detail(self.fatal or "", "")[1]
 
     @property
+    def is_over_quota(self) -> bool:
+        """Whether a disk quota has stopped the engine. The node does not know how large that quota is."""
+        return "failed with EDQUOT" in self.failure
+
+    @property
     def directory_gone(self) -> bool:
         """Whether the node's data directory was moved or removed while the node ran."""
         return self.fatal_code == "directory_gone"

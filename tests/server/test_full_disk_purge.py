@@ -79,6 +79,22 @@ def keep_disk_full(app, monkeypatch):
     monkeypatch.setattr(app.node.data_dir, "free_bytes", lambda: 4 * 2**20)
 
 
+async def test_a_node_at_its_quota_reports_no_usable_space(app):
+    await app.fail(number=errno.EDQUOT)
+    assert (await app.status())["free_bytes"] == 0
+    assert "more of disk quota" in (await app.purge())["detail"]
+    assert (await app.status())["free_bytes"] > 0
+
+
+async def test_a_purge_that_does_not_end_a_quota_names_it(app, monkeypatch):
+    def fail():
+        raise StorageFailed("opening failed", error_name="EDQUOT", may_pass=True)
+
+    await app.fail(number=errno.EDQUOT)
+    monkeypatch.setattr(app.node.member, "make_state_machine", fail)
+    assert "still at its disk quota" in (await app.purge())["detail"]
+
+
 async def test_the_purge_frees_what_the_status_promises_and_the_application_goes_on(app):
     await app.fail()
     status = await app.status()
