@@ -28,6 +28,7 @@ from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.gradual_delete import free, unname
 
 RESERVE_BYTES = EARLY_COPY_RESERVE_BYTES
+EARLY_COPY_GLOB: Final = "early-copy*.tmp"
 _ARRIVING_NAME: Final = "early-copy.tmp"
 _COMPLETE_PATTERN: Final = re.compile(r"early-copy-(\d+)\.tmp")
 

@@ -11,13 +11,14 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.leader_fitness import space_needed_bytes
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.checks.space_advice import removable_bytes, space_of, to_free_space
-from raftctl.cluster.models import NodeStatus, Reserve
+from raftctl.cluster.models import NodeStatus, Reserve, Space
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.wording import STORE_IS_FULL
 from raftctl.text import human_bytes
 
 _HEADROOM_BYTES_MIN: Final = 32 * 2**20
 """`doctor` warns of a node that has less than this above its reserve, or less than a tenth of the size of its keys."""
+_NOTICEABLE_BYTES: Final = 2**20
 
 
 class _Shortage(NamedTuple):
@@ -39,6 +40,8 @@ def _shortage(status: NodeStatus) -> _Shortage | None:
     free = status.free_bytes
     if free is None:
         return None
+    if status.is_over_quota:
+        return _Shortage(Severity.BAD, "has reached its disk quota")
     has_free = f"has {human_bytes(free)} of free disk space"
     if status.full_disk is not None:
         return _Shortage(Severity.BAD, has_free)
@@ -70,17 +73,27 @@ def _breakdown(facts: DoctorInput, status: NodeStatus) -> str:
     space = space_of(facts, status)
     sizes = {
         "log": space.log_bytes,
-        "state" if status.application else "keys": space.state_bytes,
+        "state" if status.application else "database": space.state_bytes,
         "snapshots": space.snapshot_bytes,
         "retired data": space.retired_bytes,
-        "other files": space.other_bytes or 0,
+        "files outside this node's data": space.other_bytes or 0,
     }
     largest_first = sorted(sizes, key=lambda name: -sizes[name])
     parts = [f"{name} {human_bytes(sizes[name])}" for name in largest_first if sizes[name]]
     if not parts:
         return "it does not report what takes the space"
     unknown_rest = " (it does not report the rest)" if space.other_bytes is None else ""
-    return f"in use: {', '.join(parts)}{unknown_rest}"
+    return f"in use: {', '.join(parts)}{unknown_rest}{_explain_database(status, space)}"
+
+
+def _explain_database(status: NodeStatus, space: Space) -> str:
+    """Return why the database is larger than the sum that `kv usage` shows, or "" if the sizes hardly differ."""
+    if status.application or status.data_bytes is None or space.state_bytes - status.data_bytes < _NOTICEABLE_BYTES:
+        return ""
+    return (
+        f"; the keys and values take {human_bytes(status.data_bytes)} of the database, and the rest is mostly its index "
+        "and partly empty pages; deleting keys that were written at about the same time frees whole pages"
+    )
 
 
 def _store_full(facts: DoctorInput) -> Iterator[Diagnosis]:

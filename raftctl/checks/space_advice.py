@@ -50,7 +50,7 @@ def to_free_space(facts: DoctorInput, status: NodeStatus, short: Sequence[NodeSt
     return Advice(
         _to_purge(facts, status, short),
         _for_retired_data(facts, status),
-        "free disk space by deleting other files, or enlarge the disk" if may_have_other_files else "enlarge the disk",
+        "delete files that belong to no node, or enlarge the disk" if may_have_other_files else "enlarge the disk",
         _to_delete_keys(facts.now, status, short),
     )
 
@@ -72,6 +72,8 @@ def _aimed(purge: Command, observed: Observation, node: int, in_need: Sequence[i
 
 
 def _for_stopped_engine(status: NodeStatus) -> Hint:
+    if status.is_over_quota:
+        return "raise the disk quota of its data directory, then restart its process unless it returns by itself"
     free = "free disk space or enlarge the disk"
     if status.full_disk is None:
         upgrade = "or upgrade the node to 0.8 or later, which can purge its log on a full disk"

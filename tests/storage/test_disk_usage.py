@@ -21,6 +21,7 @@ def allocate(file, size):
 def test_each_file_counts_once_for_its_kind(tmp_path, monkeypatch):
     names = ["log/spare", "sm/deep/kv", "snapshots/1.snap", "retired-20260101T000000Z/log/1"]
     sizes = [allocate(tmp_path / name, number * 20_000) for number, name in enumerate(names, 1)]
+    sizes[2] += allocate(tmp_path / "early-copy.tmp", 30_000)
     allocate(tmp_path / "core", 9000)
     (tmp_path / "snapshots/1.state").hardlink_to(tmp_path / "sm/deep/kv")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=10**7, used=10**6))

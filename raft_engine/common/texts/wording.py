@@ -41,4 +41,7 @@ def to_make_space(free_bytes: int, needed_bytes: int) -> str:
     if free_bytes >= needed_bytes:
         return f"the disk has {human_bytes(free_bytes)} free, so check the quota and the inodes (df -i)"
     lacking = human_bytes(needed_bytes - free_bytes)
-    return f"enlarge the disk by {lacking}, or delete that much of other files; then purge again unless the node returns by itself"
+    return (
+        f"enlarge the disk by {lacking}, or delete that much of files that belong to no node; "
+        "then purge again unless the node returns by itself"
+    )

@@ -506,6 +506,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         birth: The deprecated name of `bootstrap_state`. Nodes of version 0.1 send only this name.
         fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
             The field is null if there is no failure.
+        free_bytes: The free space of the data directory's file system, or 0 while a quota keeps the engine stopped.
         full_disk: Present while a full disk keeps the engine stopped, and the node would accept a purge.
         continues: After a recovery, this maps each old cluster's id to its last surviving log entry.
         run: The running or interrupted runbook, as far as this node knows.
@@ -754,7 +755,8 @@ class RestoreReply(msgspec.Struct, frozen=True):
 
 class Space(msgspec.Struct, frozen=True):
     """The size of the data directory's disk, and what takes its space. `log_bytes` includes the log's spare files,
-    `state_bytes` covers the state machine's files, and `other_bytes` is all else that is in use on the disk.
+    `state_bytes` covers the state machine's files, and `snapshot_bytes` includes an early copy. `other_bytes` is all
+    else that is in use on the disk, including the files of other nodes.
     """
 
     disk_bytes: int

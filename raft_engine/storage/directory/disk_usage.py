@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.wipe_plans import RETIRED_PATTERN
+from raft_engine.storage.early_copy_file import EARLY_COPY_GLOB
 from raft_engine.storage.files import disk_errors
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY
@@ -40,24 +41,25 @@ def measure_disk(path: Path) -> DiskUsage:
         device = path.stat().st_dev
         counted: set[int] = set()
 
-        def allocated(*directories: Path) -> int:
-            blocks = {file.st_ino: file.st_blocks for file in _files_in(directories) if file.st_dev == device}
+        def allocated(*paths: Path) -> int:
+            blocks = {file.st_ino: file.st_blocks for file in _files_in(paths) if file.st_dev == device}
             new_files = blocks.keys() - counted
             counted.update(new_files)
             return _BLOCK_BYTES * sum(blocks[inode] for inode in new_files)
 
         log = allocated(path / LOG_DIRECTORY)
         state = allocated(path / STATE_MACHINE_DIRECTORY)
-        snapshots = allocated(path / SNAPSHOT_DIRECTORY)
+        snapshots = allocated(path / SNAPSHOT_DIRECTORY, *path.glob(EARLY_COPY_GLOB))
         retired = allocated(*(one for one in path.iterdir() if RETIRED_PATTERN.fullmatch(one.name)))
         disk = shutil.disk_usage(path)
     other = max(0, disk.used - log - state - snapshots - retired)
     return DiskUsage(disk.total, log, state, snapshots, retired, other)
 
 
-def _files_in(directories: Iterable[Path]) -> Iterator[os.stat_result]:
-    for directory in directories:
-        for parent, _subdirectories, names in os.walk(directory):
-            for name in names:
-                with suppress(FileNotFoundError):  # the engine deletes files meanwhile
-                    yield Path(parent, name).lstat()
+def _files_in(paths: Iterable[Path]) -> Iterator[os.stat_result]:
+    """Yield each path that is a file, and the files below each other path."""
+    for path in paths:
+        below = (Path(parent, name) for parent, _subdirectories, names in os.walk(path) for name in names)
+        for file in [path] if path.is_file() else below:
+            with suppress(FileNotFoundError):  # the engine deletes files meanwhile
+                yield file.lstat()

@@ -84,13 +84,30 @@ def test_a_full_store_keeps_its_third_voter(cluster, raftctl):
 
 def test_the_largest_part_is_named_first(cluster, found):
     fill(cluster, 2, retired=30, other=500)
-    assert "other files 500.0 MiB, keys 100.0 MiB, retired data 30.0 MiB, log 16.0 MiB" in found()[0]["evidence"]
+    parts = "files outside this node's data 500.0 MiB, database 100.0 MiB, retired data 30.0 MiB, log 16.0 MiB"
+    assert found()[0]["evidence"].endswith(parts)
+
+
+def test_a_database_that_is_larger_than_its_keys_is_explained(cluster, found):
+    fill(cluster, 2)
+    cluster.nodes[2]["kv"]["bytes"] = 60 * MIB
+    assert mentions(found()[0]["evidence"], "database 100.0 MiB", "values take 60.0 MiB", "frees whole pages")
+
+
+@pytest.mark.parametrize("free_bytes", [0, 2000 * MIB], ids=["0.9", "0.8"])
+def test_a_quota_is_named_in_place_of_the_free_space(cluster, found, free_bytes):
+    fill(cluster, 2)
+    stop(cluster, 2, purgeable=0)
+    cluster.nodes[2].update(fatal="appending failed with EDQUOT: Disk quota exceeded", free_bytes=free_bytes)
+    (finding,) = found()
+    assert finding["evidence"].startswith("has reached its disk quota")
+    assert "raise the disk quota" in finding["fix"]
 
 
 def test_an_older_node_is_described_by_its_status(cluster, found):
     cluster.nodes[2].update(version="0.6.0", free_bytes=MIB, log_bytes=64 * MIB, kv={"bytes": MIB, "file_bytes": 2 * MIB})
     (finding,) = found()
-    assert mentions(finding["evidence"], "log 64.0 MiB, keys 2.0 MiB", "not report")
+    assert mentions(finding["evidence"], "log 64.0 MiB, database 2.0 MiB", "not report")
     assert commands(finding) == ["purge-log --upto snapshot --node 2"]  # a snapshot would not fit
 
 
