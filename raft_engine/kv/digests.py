@@ -6,8 +6,8 @@ of a view is either computed soon or abandoned, and only the latest marks are ke
 
 One thread computes one digest at a time. After each block of data it chooses again (`_most_urgent`):
 
-1. Requested digests come first, in the order of the requests.
-2. Otherwise the newest mark is computed.
+1. Requested digests come first, in the order of the requests, and then the newest mark.
+2. Among those, a digest for which an operator or a transfer waits passes the scrub's.
 3. An older mark is computed only on request. A node that catches up over old marks would otherwise read all
    keys for each of them, before it reached the mark that a caller waits for. After `UNASKED_S` such a mark
    is dropped, and a later request is told that it was dropped.
@@ -85,8 +85,8 @@ class Digest:
         self.is_requested = False
         """Whether a caller has requested this digest."""
         self.is_awaited = Hashing.QUICK in hashing
-        """Whether an operator or a transfer waits for this digest, so that its read does not pause. That holds from
-        the start for the mark of a rebuild, and never for the scrub's own reads.
+        """Whether an operator or a transfer waits for this digest, so that its read does not pause for the processors.
+        That holds from the start for the mark of a rebuild, and never for the scrub's own reads.
         """
         self.created_at = time.monotonic()
         """The time from which the wait for a request is counted."""
@@ -220,13 +220,20 @@ class Digests:
             self.on_mark(newest)
         return newest
 
-    def drop_unrequested(self, before: LogIndex) -> None:
-        """Drop the earlier marks that wait for a request, such as the scrub's. Blocks until their views are closed."""
+    def drop_background_reads(self, before: LogIndex) -> None:
+        """Drop the earlier digests for which no operator has asked. Blocks until their views are closed.
+
+        The scrub reads at a mark that nobody requests, or it requests the current state of an idle log.
+        """
         with self._changed:
-            dropped = [digest for digest in self._unrequested_marks() if digest.log_id.index < before]
+            marks = [digest for digest in self._unrequested_marks() if digest.log_id.index < before]
+            unmarked = [digest for digest in self._requested if not (digest.is_awaited or digest in self._marks.values())]
+            dropped = [*marks, *(digest for digest in unmarked if digest.log_id.index < before)]
             views = [digest.view for digest in dropped if digest.view is not None]
+            for digest in marks:
+                del self._marks[digest.log_id.index]
             for digest in dropped:
-                self._abandon(self._marks.pop(digest.log_id.index))
+                self._abandon(digest)
         for view in views:
             view.close()
 
@@ -315,14 +322,10 @@ class Digests:
             self._thread = thread
 
     def _most_urgent(self) -> Digest | None:
-        """Return the most urgent digest, which is the first that was requested, or else that of the newest mark."""
+        """Return the digest to compute now, by the rules of this module's docstring."""
         self._requested = [digest for digest in self._requested if not digest.is_over]
-        if self._requested:
-            return self._requested[0]
-        newest = self._newest()
-        if newest is None or newest.is_over:
-            return None
-        return newest
+        unfinished = [digest for digest in (*self._requested, self._newest()) if digest is not None and not digest.is_over]
+        return min(unfinished, key=lambda digest: not digest.is_awaited, default=None)
 
     def _newest(self) -> Digest | None:
         return next(reversed(self._marks.values()), None)

@@ -293,7 +293,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self._next_hashing = Hashing.SHA256
         if self._reserved_file.is_wanted:
             # This mark interrupts a scrub anyway. The scrub's view would prevent the checkpoint, and so the early copy.
-            self._writer.after_commit(lambda _database: self._digests.drop_unrequested(before=mark.index))
+            self._writer.after_commit(lambda _database: self._digests.drop_background_reads(before=mark.index))
             # `keep` starts the digest of the file, which serves as the mark's digest. A transfer needs its SHA-256.
             self._reserved_file.keep(self._hold_file_at(mark, hashing | Hashing.SHA256))
         elif hashing is Hashing.NOTHING:

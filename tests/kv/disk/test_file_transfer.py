@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import queue
 import shutil
 import threading
 from contextlib import closing
@@ -16,6 +17,7 @@ from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.disk import disk_store, file_transfer, layer_writer, open_views, reserved_file
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.disk.file_transfer import ArrivingPages, check_database
+from raft_engine.kv.hashing import Hashing
 from raft_engine.kv.sqlite.database import Pinned
 from raft_engine.storage.files import Files
 from raft_engine.types.entry import EntryKind
@@ -445,6 +447,40 @@ def test_a_reservation_ends_the_read_of_an_earlier_mark_unless_a_caller_waits_fo
     assert log.store.digest_at(log.store.last_applied.index).value.result() == digest(log.store)
     assert requested is None or len(requested.value.result()) == 64
     assert not log.store.damage
+
+
+@pytest.mark.parametrize("is_awaited", [False, True], ids=["scrub", "operator"])
+def test_a_reservation_ends_the_scrub_of_an_idle_log(stores, monkeypatch, is_awaited):
+    is_reading, may_go_on = threading.Event(), threading.Event()
+    monkeypatch.setattr(Pinned, "check_structure", lambda _: is_reading.set() or may_go_on.wait(60))
+    log = stores("sm")
+    fill(log, b"a")
+    unmarked = log.store.digest_view()
+    unmarked.is_awaited = is_awaited
+    assert is_reading.wait(60)
+    fill(log, b"b")
+    log.store.reserve_file_at_next_mark(for_early_copy=True)
+    log.append(MARK_DATA, EntryKind.BLANK)
+    is_in_file = log.store.lend_reserved_file(log.store.last_applied.index).is_in_file.result()
+    may_go_on.set()
+    assert is_in_file == unmarked.value.cancelled() == (not is_awaited)
+    assert log.store.digest_at(log.store.last_applied.index).value.result() == digest(log.store)
+    assert not log.store.damage
+
+
+def test_the_read_for_a_rebuild_passes_the_scrub_of_an_idle_log(stores, monkeypatch):
+    is_reading, may_go_on = threading.Event(), threading.Event()
+    monkeypatch.setattr(Pinned, "check_structure", lambda _: is_reading.set() or may_go_on.wait(60))
+    log = stores("sm")
+    fill(log, b"a")
+    ended = queue.SimpleQueue()
+    log.store.digest_view().value.add_done_callback(lambda _: ended.put("scrub"))
+    assert is_reading.wait(60)
+    log.store.watch_marks(lambda marked: marked.value.add_done_callback(lambda _: ended.put("rebuild")))
+    log.store.hash_next_mark(Hashing.QUICK)
+    log.append(MARK_DATA, EntryKind.BLANK)
+    may_go_on.set()
+    assert [ended.get(timeout=60), ended.get(timeout=60)] == ["rebuild", "scrub"]
 
 
 def test_a_reserved_file_has_the_verified_state_at_its_mark_and_is_taken_once(stores, tmp_path):
