@@ -404,6 +404,8 @@ class Run:
         """The nodes whose data this process has accepted as the source of a rebuild."""
         self.copied_upto: int | None = None
         """The last entry of the early copy that this process has seen completed."""
+        self.copied_from = 0
+        """The leader that has sent that copy."""
         runbook.load_state(progress.facts)
         self.state = runbook.state
         self._saved_facts = facts_of(runbook.state)

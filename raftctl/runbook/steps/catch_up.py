@@ -17,7 +17,7 @@ import msgspec
 
 from raftctl.advice import Advice, Command
 from raftctl.cluster.headway import Headway
-from raftctl.cluster.models import LogId, Replication, index_of
+from raftctl.cluster.models import LogId, NodeStatus, Replication, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow
 from raftctl.errors import CtlError
@@ -170,6 +170,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit:
                 fenced = f"the new leader (term {observed.term}) has fenced node {target}"
                 run.note(f"{fenced}; renewing the node's permission to rejoin")
                 grant_permission(run, target)
+            _note_unused_copy(run, observed, target)
             watch.note(observed, target)
             show_catch_up(bar, observed, target, until.index)
             _check_time(watch, observed, target, limit.timeout_s)
@@ -194,6 +195,29 @@ def wait_for_learner(run: Run, node: int, limit: Limit) -> str:
             pause()
         bar.finish()
     return ""
+
+
+def why_copy_is_outdated(leader: NodeStatus, source: int, index: int) -> str:
+    """Return the change of the cluster that has spoiled an early copy of `source` at an entry, or an empty string."""
+    if leader.node_id != source:
+        return f"node {leader.node_id} has become the leader"
+    if index_of(leader.purged) > index:
+        return "the leader has purged log entries that follow the copy"
+    if index_of(leader.membership.log_id) > index:
+        return "the members have changed"
+    return ""
+
+
+def _note_unused_copy(run: Run, observed: Observation, target: int) -> None:
+    """Say once why the leader sends its data to a node that had a complete early copy."""
+    replication = observed.replication(target)
+    if run.copied_upto is None or observed.leader is None or replication is None:
+        return
+    if 0 < replication.snapshot_sent_bytes < replication.snapshot_size_bytes:
+        why = why_copy_is_outdated(observed.leader, run.copied_from, run.copied_upto)
+        why = why or f"the leader has released its file, or node {target} has discarded the copy, which its log would say"
+        run.note(f"the early copy is not used, so the leader sends its data again: {why}")
+        run.copied_upto = None
 
 
 def _is_done(observed: Observation, target: int, until: LogId) -> bool:

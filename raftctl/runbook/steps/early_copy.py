@@ -24,7 +24,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
-from raftctl.runbook.steps.catch_up import STALL_S, Limit, is_snapshot_being_read
+from raftctl.runbook.steps.catch_up import STALL_S, Limit, is_snapshot_being_read, why_copy_is_outdated
 from raftctl.runbook.steps.goal import leader_of, retry_on_leader_change
 from raftctl.text import human_bytes, human_seconds
 
@@ -78,6 +78,8 @@ class EarlyCopy:
         """Whether the target has accepted a request for this copy."""
         self._obstacle = ""
         """Why the last comparison has begun no copy, although another comparison could."""
+        self._is_unexplained = False
+        """Whether a copy was begun, of which `finish` has not said what became of it."""
         self._renewal = Deadline(RENEW_EVERY_S)
 
     def begin(self, source: int, index: int) -> None:
@@ -85,6 +87,7 @@ class EarlyCopy:
         self._index = index
         self._source = source
         self._was_accepted = False
+        self._is_unexplained = True
         self._ask()
 
     def postpone(self, why: str) -> None:
@@ -131,10 +134,11 @@ class EarlyCopy:
         Raises:
             CtlError: The run has lost its lock, no node leads, or the copy exceeds `--timeout`.
         """
+        was_begun, self._is_unexplained = self._is_unexplained, False
         if self._obstacle:
             return NoCopy(self._obstacle, is_spoiled=True)
         if self._index is None:
-            return ""
+            return NoCopy("the comparison was repeated, and the cluster then allowed no copy") if was_begun else ""
         outcome = self._wait()
         if why := retry_on_leader_change(self._run, lambda: self._why_spoiled(outcome)):
             outcome = NoCopy(why, is_spoiled=True)
@@ -143,6 +147,7 @@ class EarlyCopy:
             return outcome
         self._ask()  # the stop, the wipe and the start get the whole lease
         self._run.copied_upto = self._index
+        self._run.copied_from = self._source
         return f"node {self._target} has a copy of it ({human_bytes(outcome.size_bytes)})"
 
     def _wait(self) -> EarlyCopyStatus | NoCopy:
@@ -227,12 +232,5 @@ class EarlyCopy:
         return ""
 
     def _why_overtaken(self, leader: NodeStatus) -> str:
-        """Return the change of the cluster that has spoiled the copy, or an empty string."""
         assert self._index is not None
-        if leader.node_id != self._source:
-            return f"node {leader.node_id} has become the leader"
-        if index_of(leader.purged) > self._index:
-            return "the leader has purged log entries that follow the copy"
-        if index_of(leader.membership.log_id) > self._index:
-            return "the members have changed"
-        return ""
+        return why_copy_is_outdated(leader, self._source, self._index)

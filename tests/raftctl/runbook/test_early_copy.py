@@ -126,6 +126,35 @@ def test_the_run_goes_on_without_the_copy(cluster, raftctl, trouble):
     assert (cluster.copy_at_stop, cluster.copy_count) == (None, 1)
 
 
+@pytest.mark.slow
+def test_a_copy_that_is_spoiled_after_the_stop_is_explained_once(cluster, raftctl):
+    polls = iter(range(3))
+    report = cluster._as_reported
+
+    def with_transfer(node):
+        status = report(node)
+        if node != 1 or "/v1/node/start-raft" not in cluster.paths or next(polls, None) is None:
+            return status
+        sending = {"state": "snapshot", "matching": None, "snapshot_sent_bytes": 1, "snapshot_size_bytes": SIZE}
+        replication = {peer: one | sending if int(peer) == 3 else one for peer, one in status["replication"].items()}
+        return status | {"replication": replication, "purged": status["last_log"]}
+
+    cluster._as_reported = with_transfer
+    explanation = "sends its data again: the leader has purged"
+    assert raftctl(LINE).err.count(explanation) == 1
+    assert explanation in raftctl(f"runs show {raftctl('runs list -o name').out.strip()} -o json").out
+
+
+@pytest.mark.slow
+def test_a_repeated_comparison_that_allows_no_copy_says_so(cluster, raftctl):
+    def complete_log(_request):
+        cluster.nodes[1]["purged"] = None
+        return problem(404, "digest_not_available")
+
+    cluster.answers("/v1/digest", complete_log, method="GET", node=1)
+    assert "the cluster then allowed no copy" in raftctl(LINE).err
+
+
 def snapshot_on_an_old_leader(cluster, index):
     cluster.answers(SOURCE, problem(404, "not_found"))
     cluster.nodes[1].update(snapshot=log_id(index + 1))
