@@ -23,7 +23,7 @@ import msgspec
 from raft_engine import __version__
 from raft_engine.api.backup_stream import BackupStream
 from raft_engine.common.system.cleanup import on_error
-from raft_engine.common.system.pacer import ReadPacer
+from raft_engine.common.system.pacer import ReadPacer, awaited
 from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Refused, Stopped, StorageError
 from raft_engine.kv.store import KeyValueStore
@@ -149,6 +149,7 @@ class Backup:
         self.close()
 
 
+@awaited()
 def _verify_and_hash(snapshot: HeldSnapshot, size_bytes: int, checksum: BackupChecksum, abandoned: threading.Event) -> None:
     """Read a snapshot once, to verify its chunks and to add its bytes to `checksum`."""
     pacer = ReadPacer()

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.system.durable import WRITE_BEHIND_BYTES, write_behind
+from raft_engine.common.system.pacer import awaited
 from raft_engine.errors import Fatal, RaftError, SnapshotDeferred, StorageError
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import encode_state
@@ -179,6 +180,7 @@ class BackupStream:
 
     # --- the thread -------------------------------------------------------------------------------
 
+    @awaited()
     def _run(self, view: View) -> None:
         try:
             checksum = BackupChecksum()

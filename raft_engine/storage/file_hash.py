@@ -12,7 +12,7 @@ _STEP_BYTES: Final = 1024 * 1024
 
 
 def file_hash(read: Callable[[int, int], bytes], size_bytes: int) -> str:
-    """Return the hash of a file in hexadecimal. Blocks, and makes no pauses, because a rebuild waits for it.
+    """Return the hash of a file in hexadecimal. Blocks, and pauses only for the disk, because a rebuild waits for it.
 
     Args:
         read: Returns the bytes at an offset, given their number. It may raise an error to end the work.

@@ -148,6 +148,7 @@ def factors(monkeypatch):
     """The pause after each step of a read, as a multiple of the step, on nodes that are busy with clients."""
     found = []
     monkeypatch.setattr(pacer.Demand, "factor", 1.0)
+    monkeypatch.setattr(pacer, "blocks_read", lambda: 0)
     monkeypatch.setattr(pacer.ReadPacer, "pause", lambda self: found.append(self.factor))
     return found
 
@@ -160,6 +161,13 @@ async def test_the_read_for_a_rebuild_does_not_pause(cluster, factors, side):
             node, side if node == cluster.source else "target", quick=True, keep_state=True, early_copy=True
         )
     await cluster.digest_at_new_mark(cluster.source)
+    assert set(factors) == {0}
+
+
+@pytest.mark.slow
+async def test_the_read_for_a_backup_does_not_pause(cluster, factors):
+    begun = (await cluster.ask("POST", cluster.source, "/v1/backup-stream", json={})).json()
+    (await cluster.ask("GET", cluster.source, f"/v1/backup/{begun['id']}")).raise_for_status()
     assert set(factors) == {0}
 
 

@@ -13,9 +13,9 @@ If there has been no report for 50 ms, the work does not pause. Otherwise each s
 pause of 0.25 to 9 times the step's duration. Each report of a late timer or sync doubles that
 factor, and each report without such a delay reduces the factor by a tenth.
 
-A read of the whole state pauses for no longer than it works (`ReadPacer`), and not at all while a caller waits for it
-(`awaited`). Such a read also shows that it makes progress (`is_reading`), so that a client can tell a large state from
-a node that hangs.
+A read of the whole state pauses for no longer than it works (`ReadPacer`). While a caller waits for it (`awaited`), it
+pauses only after a step that has read from the disk, because a saturated disk would stall the writes. Such a read also
+shows that it makes progress (`is_reading`), so that a client can tell a large state from a node that hangs.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import ClassVar, Final, TypeVar
+
+from raft_engine.common.system.threads import blocks_read
 
 T = TypeVar("T")
 
@@ -47,9 +49,7 @@ LONG_READ_S: Final = 5.0
 READ_STEP_MAX_S: Final = 15.0
 """A long read counts as making progress for this time after each step."""
 _RECOVERY: Final = 0.9
-"""A reported delay doubles the pause factor. A report without a delay multiplies the factor by this
-number.
-"""
+"""A report without a delay multiplies the pause factor by this number."""
 
 
 class Demand:
@@ -99,7 +99,7 @@ class Pacer:
     def __init__(self, hurry: threading.Event | None = None, factor_max: float = FACTOR_MAX) -> None:
         self._factor_max = factor_max
         self._hurry = hurry or threading.Event()
-        self._begun = time.monotonic()
+        self.begin_step()
 
     @property
     def factor(self) -> float:
@@ -136,7 +136,11 @@ class ReadPacer(Pacer):
 
     @property
     def factor(self) -> float:
-        return 0.0 if _is_awaited.get()() else super().factor
+        return 0.0 if _is_awaited.get()() and blocks_read() == self._blocks_before else super().factor
+
+    def begin_step(self) -> None:
+        super().begin_step()
+        self._blocks_before = blocks_read()
 
     def note_progress(self) -> None:
         """Record a step for `is_reading`, without a pause."""
@@ -151,7 +155,7 @@ class ReadPacer(Pacer):
 
 @contextmanager
 def awaited(condition: Callable[[], bool] = lambda: True) -> Iterator[None]:
-    """Let the reads of this thread run without pauses while `condition` holds, because a caller waits for them."""
+    """Let the reads of this thread pause only for the disk while `condition` holds, because a caller waits for them."""
     token = _is_awaited.set(condition)
     try:
         yield

@@ -32,7 +32,6 @@ has had to wait for the disk, `is_slow` tells callers to use a thread, until `QU
 
 from __future__ import annotations
 
-import resource
 import secrets
 import threading
 import time
@@ -43,6 +42,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
+from raft_engine.common.system.threads import blocks_read
 from raft_engine.errors import Damaged, Panicked, RaftError, Stopped, StorageFailed
 from raft_engine.kv.commands import Command, Result, WireOperation
 from raft_engine.kv.digests import MARK_DATA, Digest
@@ -105,11 +105,6 @@ _QUERIED_CONDITIONS_MIN: Final = MANY_OPERATIONS // 2
 """From this number of conditions on, one query checks them together."""
 _LOOKED_UP_TOGETHER_MIN: Final = 3
 """For fewer keys, a query for each key is as cheap as one query for all."""
-
-
-def blocks_read() -> int:
-    """Return how many blocks this thread has read from disks."""
-    return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
 
 
 class _CheckedFile(NamedTuple):

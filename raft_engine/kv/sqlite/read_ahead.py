@@ -6,24 +6,19 @@ so the check would wait for the disk once for each page.
 
 from __future__ import annotations
 
-import resource
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final
 
 import apsw
 
+from raft_engine.common.system.threads import blocks_read
 from raft_engine.kv.sqlite.read_hook import DATABASE_FILE, can_hook_reads, hooked_reads, prefetcher
 
 PART_BYTES: Final = 480 * 1024
 """This must not be a power of two, because the checksum VFS would take such a read for one damaged page."""
 _UNCACHED_FROM_BLOCKS: Final = 2048
 """A check that has read less than this from the disk, in blocks of 512 bytes, needs no help."""
-
-
-def disk_reads() -> int:
-    """Return how many blocks this thread has read from a disk. Systems other than Linux count the whole process."""
-    return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock
 
 
 class BackwardReadAhead:
@@ -41,13 +36,13 @@ class BackwardReadAhead:
         self._pages_per_step = pages_per_step
         self._pause = pause
         self._prefetch = prefetcher(connection, PART_BYTES)
-        self._disk_reads_before = disk_reads()
+        self._blocks_read_before = blocks_read()
         self._fetched_parts: set[int] = set()
         self._hook = ExitStack()
 
     def begin_step(self) -> None:
         self._hook.close()
-        if disk_reads() - self._disk_reads_before >= _UNCACHED_FROM_BLOCKS and can_hook_reads():
+        if blocks_read() - self._blocks_read_before >= _UNCACHED_FROM_BLOCKS and can_hook_reads():
             self._hook.enter_context(hooked_reads(self._connection, self._fetch_before, once=True, of=DATABASE_FILE))
 
     def close(self) -> None:

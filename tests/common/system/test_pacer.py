@@ -21,6 +21,8 @@ class Machine:
     def __init__(self, monkeypatch):
         self.now = 0.0
         monkeypatch.setattr(pacer, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self.blocks_read = 0
+        monkeypatch.setattr(pacer, "blocks_read", lambda: self.blocks_read)
         demand = Demand()
         monkeypatch.setattr(pacer, "DEMAND", demand)
         monkeypatch.setattr(demand_meter, "DEMAND", demand)
@@ -36,10 +38,11 @@ class Machine:
             self.meter.reads += reads
             self.meter.tick(self.now * 1000)
 
-    def pause_after(self, step_s):
+    def pause_after(self, step_s, blocks=0):
         self.paused.clear()
         self.pacer.begin_step()
         self.now += step_s
+        self.blocks_read += blocks
         self.pacer.pause()
         return pytest.approx(sum(self.paused))
 
@@ -74,13 +77,14 @@ def test_a_read_gets_half_of_the_time_however_late_the_event_loop_is(machine, mo
     assert machine.paused == pytest.approx([0.002, 0.004])
 
 
-def test_a_read_does_not_pause_while_a_caller_waits_for_it(machine):
+def test_a_read_pauses_only_for_the_disk_while_a_caller_waits_for_it(machine):
     machine.pacer = pacer.ReadPacer(SimpleNamespace(wait=machine.paused.append))
     machine.ticks(10, applied=1, late_ms=8)
     callers = []
     with pacer.awaited(lambda: bool(callers)):
         assert machine.pause_after(0.002) == 0.002
         callers.append("an operator")
+        assert machine.pause_after(0.002, blocks=8) == 0.002
         assert machine.pause_after(0.002) == 0
     assert machine.pause_after(0.002) == 0.002
 

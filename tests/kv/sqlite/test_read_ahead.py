@@ -25,7 +25,7 @@ def kind() -> None:
 @pytest.fixture
 def uncached(monkeypatch):
     monkeypatch.setattr(database, "_STEPS_PER_PAUSE", 20)
-    monkeypatch.setattr(read_ahead, "disk_reads", itertools.count(step=1_000_000).__next__)
+    monkeypatch.setattr(read_ahead, "blocks_read", itertools.count(step=1_000_000).__next__)
 
 
 def stored(directory, value_bytes):
@@ -78,7 +78,7 @@ def test_a_fetched_page_is_still_verified(tmp_path):
 def test_a_cached_database_of_large_values_is_checked_with_pauses_and_without_fetching(tmp_path, monkeypatch):
     path = stored(tmp_path, 1_000_000)
     pauses = []
-    monkeypatch.setattr(read_ahead, "disk_reads", lambda: 0)
+    monkeypatch.setattr(read_ahead, "blocks_read", lambda: 0)
     monkeypatch.setattr(ReadPacer, "pause", lambda pacer: pauses.append(pacer))  # noqa: PLW0108 (must be a method)
     assert {size for size, _ in reads_of_check(path)} == {4096}
     assert pauses
