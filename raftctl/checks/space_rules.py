@@ -191,6 +191,9 @@ def _judge_target(target: NodeStatus | None, needed: int, with_reserve: int, *, 
     """
     if target is None or target.free_bytes is None:
         return _space(False, "free space is unknown", needed)
+    if target.is_over_quota:
+        measured = f"node {target.node_id} has reached its disk quota, whose size is unknown"
+        return warning("space", measured, f"at least {human_bytes(needed)}", overridable=True)
     # An early copy either becomes the new data, or is deleted before that data arrives.
     free = target.free_bytes + (target.early_copy.stored_bytes if target.early_copy is not None else 0)
     measured = f"{human_bytes(free)} free"

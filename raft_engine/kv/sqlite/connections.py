@@ -227,6 +227,8 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
         raise StorageFailed(message, error_name="SQLITE_IOERR_READ", hint=DISK_FAILS_ADVICE) from error
     if isinstance(error, OSError):
         raise storage_failed(error, doing, path) from error
+    if code in {apsw.SQLITE_IOERR_WRITE, apsw.SQLITE_IOERR_SHMSIZE} and _SYSTEM.xGetLastError()[0] == errno.EDQUOT:
+        raise storage_failed(OSError(errno.EDQUOT, os.strerror(errno.EDQUOT)), doing, path) from error
     if code == apsw.SQLITE_IOERR_DATA:
         raise damaged_database(f"{doing}: a page is altered: its checksum does not match", path) from error
     if name.startswith(_DAMAGE_ERRORS) or isinstance(error, UnicodeDecodeError):

@@ -313,6 +313,11 @@ def test_the_target_needs_space_for_what_it_receives(leader, target, data_bytes)
     assert [enough_space(observed, 3).verdict for observed in polls] == ["fail", "ok"]
 
 
+def test_a_quota_of_unknown_size_refuses_no_rebuild():
+    observed = with_store({}, {"free_bytes": 0, "fatal": "appending failed with EDQUOT: Disk quota exceeded"})
+    assert enough_space(observed, 3).verdict == "warn"
+
+
 @cases(
     "leader, target, snapshot_bytes",
     {
