@@ -6,8 +6,8 @@ of a view is either computed soon or abandoned, and only the latest marks are ke
 
 One thread computes one digest at a time. After each block of data it chooses again (`_most_urgent`):
 
-1. Requested digests come first, in the order of the requests, and then the newest mark.
-2. Among those, a digest for which an operator or a transfer waits passes the scrub's.
+1. Requested digests come first, in the order of the requests.
+2. Otherwise the newest mark is computed.
 3. An older mark is computed only on request. A node that catches up over old marks would otherwise read all
    keys for each of them, before it reached the mark that a caller waits for. After `UNASKED_S` such a mark
    is dropped, and a later request is told that it was dropped.
@@ -322,10 +322,14 @@ class Digests:
             self._thread = thread
 
     def _most_urgent(self) -> Digest | None:
-        """Return the digest to compute now, by the rules of this module's docstring."""
+        """Return the most urgent digest, which is the first that was requested, or else that of the newest mark."""
         self._requested = [digest for digest in self._requested if not digest.is_over]
-        unfinished = [digest for digest in (*self._requested, self._newest()) if digest is not None and not digest.is_over]
-        return min(unfinished, key=lambda digest: not digest.is_awaited, default=None)
+        if self._requested:
+            return self._requested[0]
+        newest = self._newest()
+        if newest is None or newest.is_over:
+            return None
+        return newest
 
     def _newest(self) -> Digest | None:
         return next(reversed(self._marks.values()), None)

@@ -286,9 +286,10 @@ class DiskStore(KeyValueStore, SendsFile):
         """Begin the digest of a mark, in the way that a rebuild may have prepared."""
         hashing = self._next_hashing if time.monotonic() < self._next_hashing_until else Hashing.SHA256
         self._next_hashing = Hashing.SHA256
-        if self._reserved_file.is_wanted:
-            # This mark interrupts a scrub anyway. The scrub's view would prevent the checkpoint, and so the early copy.
+        if self._reserved_file.is_wanted or Hashing.QUICK in hashing:
+            # A scrub would delay the rebuild's read. Its view would also prevent the checkpoint, and so the early copy.
             self._writer.after_commit(lambda _database: self._digests.drop_background_reads(before=mark.index))
+        if self._reserved_file.is_wanted:
             # `keep` starts the digest of the file, which serves as the mark's digest. A transfer needs its SHA-256.
             self._reserved_file.keep(self._hold_file_at(mark, hashing | Hashing.SHA256))
         elif hashing is Hashing.NOTHING:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import queue
 import shutil
 import threading
 from contextlib import closing
@@ -468,19 +467,19 @@ def test_a_reservation_ends_the_scrub_of_an_idle_log(stores, monkeypatch, is_awa
     assert not log.store.damage
 
 
-def test_the_read_for_a_rebuild_passes_the_scrub_of_an_idle_log(stores, monkeypatch):
+def test_the_read_of_a_witness_ends_the_scrub_of_an_idle_log(stores, monkeypatch):
     is_reading, may_go_on = threading.Event(), threading.Event()
     monkeypatch.setattr(Pinned, "check_structure", lambda _: is_reading.set() or may_go_on.wait(60))
     log = stores("sm")
     fill(log, b"a")
-    ended = queue.SimpleQueue()
-    log.store.digest_view().value.add_done_callback(lambda _: ended.put("scrub"))
+    scrub = log.store.digest_view()
     assert is_reading.wait(60)
-    log.store.watch_marks(lambda marked: marked.value.add_done_callback(lambda _: ended.put("rebuild")))
     log.store.hash_next_mark(Hashing.QUICK)
     log.append(MARK_DATA, EntryKind.BLANK)
+    log.store.make_durable()
     may_go_on.set()
-    assert [ended.get(timeout=60), ended.get(timeout=60)] == ["rebuild", "scrub"]
+    assert scrub.value.cancelled()
+    assert log.store.digest_at(log.store.last_applied.index).value.exception() is None
 
 
 def test_a_reserved_file_has_the_verified_state_at_its_mark_and_is_taken_once(stores, tmp_path):
