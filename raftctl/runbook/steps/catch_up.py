@@ -213,7 +213,8 @@ def _note_unused_copy(run: Run, observed: Observation, target: int) -> None:
     replication = observed.replication(target)
     if run.copied_upto is None or observed.leader is None or replication is None:
         return
-    if 0 < replication.snapshot_sent_bytes < replication.snapshot_size_bytes:
+    has_installed_copy = index_of(replication.matching) >= run.copied_upto
+    if not has_installed_copy and 0 < replication.snapshot_sent_bytes < replication.snapshot_size_bytes:
         why = why_copy_is_outdated(observed.leader, run.copied_from, run.copied_upto)
         why = why or f"the leader has released its file, or node {target} has discarded the copy, which its log would say"
         run.note(f"the early copy is not used, so the leader sends its data again: {why}")

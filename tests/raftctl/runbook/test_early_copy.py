@@ -127,7 +127,8 @@ def test_the_run_goes_on_without_the_copy(cluster, raftctl, trouble):
 
 
 @pytest.mark.slow
-def test_a_copy_that_is_spoiled_after_the_stop_is_explained_once(cluster, raftctl):
+@pytest.mark.parametrize(("matching", "notes"), [(None, 1), (log_id(999), 0)], ids=["unused", "installed"])
+def test_a_copy_that_is_spoiled_after_the_stop_is_explained_once(cluster, raftctl, matching, notes):
     polls = iter(range(3))
     report = cluster._as_reported
 
@@ -135,14 +136,14 @@ def test_a_copy_that_is_spoiled_after_the_stop_is_explained_once(cluster, raftct
         status = report(node)
         if node != 1 or "/v1/node/start-raft" not in cluster.paths or next(polls, None) is None:
             return status
-        sending = {"state": "snapshot", "matching": None, "snapshot_sent_bytes": 1, "snapshot_size_bytes": SIZE}
+        sending = {"state": "snapshot", "matching": matching, "snapshot_sent_bytes": 1, "snapshot_size_bytes": SIZE}
         replication = {peer: one | sending if int(peer) == 3 else one for peer, one in status["replication"].items()}
         return status | {"replication": replication, "purged": status["last_log"]}
 
     cluster._as_reported = with_transfer
     explanation = "sends its data again: the leader has purged"
-    assert raftctl(LINE).err.count(explanation) == 1
-    assert explanation in raftctl(f"runs show {raftctl('runs list -o name').out.strip()} -o json").out
+    assert raftctl(LINE).err.count(explanation) == notes
+    assert raftctl(f"runs show {raftctl('runs list -o name').out.strip()} -o json").out.count(explanation) == notes
 
 
 @pytest.mark.slow
