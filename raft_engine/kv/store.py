@@ -225,7 +225,7 @@ class KeyValueStore(ABC):
     def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool = False) -> ExpiryPage:
         """Like `scan`, but return about 4 MiB of rows, and also the ttls that they have in the same state.
 
-        With `only_expiring`, permanent values are not read, and a page may be empty even if more pages follow.
+        With `only_expiring`, only values with a record are read, and a page may be empty even if more pages follow.
         """
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
