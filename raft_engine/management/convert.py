@@ -133,6 +133,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         alarms=[_alarm_body(alarm) for alarm in alarms],
         excluded=exclusion(alarm.code for alarm in alarms),
         full_disk=_full_disk_body(full_disk),
+        over_quota=node.member.is_over_quota or UNSET,
         fatal=fatal,
         fatal_code=node.fatal_code if fatal else None,
         free_bytes=0 if node.member.is_over_quota else counts.free_bytes,

@@ -40,7 +40,7 @@ def _shortage(status: NodeStatus) -> _Shortage | None:
     free = status.free_bytes
     if free is None:
         return None
-    if status.is_over_quota:
+    if status.over_quota:
         return _Shortage(Severity.BAD, "has reached its disk quota")
     has_free = f"has {human_bytes(free)} of free disk space"
     if status.full_disk is not None:

@@ -72,7 +72,7 @@ def _aimed(purge: Command, observed: Observation, node: int, in_need: Sequence[i
 
 
 def _for_stopped_engine(status: NodeStatus) -> Hint:
-    if status.is_over_quota:
+    if status.over_quota:
         return "raise the disk quota of its data directory, then restart its process unless it returns by itself"
     free = "free disk space or enlarge the disk"
     if status.full_disk is None:

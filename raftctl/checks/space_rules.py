@@ -191,7 +191,7 @@ def _judge_target(target: NodeStatus | None, needed: int, with_reserve: int, *, 
     """
     if target is None or target.free_bytes is None:
         return _space(False, "free space is unknown", needed)
-    if target.is_over_quota:
+    if target.over_quota:
         measured = f"node {target.node_id} has reached its disk quota, whose size is unknown"
         return warning("space", measured, f"at least {human_bytes(needed)}", overridable=True)
     # An early copy either becomes the new data, or is deleted before that data arrives.

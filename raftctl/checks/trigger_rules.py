@@ -416,7 +416,7 @@ def _frees_space(status: NodeStatus, disk: FullDisk) -> Finding:
         return finding("frees-space", True, f"node {node} is still measuring its log, and will decide itself", required)
     if disk.purgeable_bytes:
         return finding("frees-space", True, f"node {node} can free up to {human_bytes(disk.purgeable_bytes)}", required)
-    if status.is_over_quota:
+    if status.over_quota:
         return finding("frees-space", True, f"node {node} can free nothing, and needs a higher disk quota", required)
     why = "its snapshot covers no whole log file" if status.snapshot else "it has no snapshot"
     measured = (

@@ -323,6 +323,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     excluded: str | None = None
     out_of_service: str | None = None
     full_disk: FullDisk | None = None
+    over_quota: bool = False
     fatal: str | None = None
     fatal_code: str | None = None
     free_bytes: int | None = None
@@ -413,11 +414,6 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     def remedy(self) -> str:
         """What the node advises against its `failure`, or ""."""
         return split_detail(self.fatal or "", "")[1]
-
-    @property
-    def is_over_quota(self) -> bool:
-        """Whether a disk quota has stopped the engine. The node does not know how large that quota is."""
-        return "failed with EDQUOT" in self.failure
 
     @property
     def directory_gone(self) -> bool:

@@ -300,6 +300,7 @@ class FakeNode:
         self.raft: FakeRaft | None = FakeRaft(self.store)
         self.last_metrics: RaftMetrics | None = None
         self.full_disk = None
+        self.is_over_quota = False
         self.fatal: str | None = None
         self.fatal_code = "engine_failed"
         self.alarms = ()

@@ -81,7 +81,8 @@ def keep_disk_full(app, monkeypatch):
 
 async def test_a_node_at_its_quota_reports_no_usable_space(app):
     await app.fail(number=errno.EDQUOT)
-    assert (await app.status())["free_bytes"] == 0
+    status = await app.status()
+    assert (status["free_bytes"], status["over_quota"]) == (0, True)
     assert "more of disk quota" in (await app.purge())["detail"]
     assert (await app.status())["free_bytes"] > 0
 

@@ -506,7 +506,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         birth: The deprecated name of `bootstrap_state`. Nodes of version 0.1 send only this name.
         fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
             The field is null if there is no failure.
-        free_bytes: The free space of the data directory's file system, or 0 while a quota keeps the engine stopped.
+        free_bytes: The free space of the data directory's file system, or 0 with `over_quota`.
+        over_quota: Present while a disk quota keeps the engine stopped.
         full_disk: Present while a full disk keeps the engine stopped, and the node would accept a purge.
         continues: After a recovery, this maps each old cluster's id to its last surviving log entry.
         run: The running or interrupted runbook, as far as this node knows.
@@ -582,6 +583,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     stalled_members: tuple[int, ...] | UnsetType = UNSET
     sync_ms: float | UnsetType = UNSET
     full_disk: FullDiskBody | UnsetType = UNSET
+    over_quota: bool | UnsetType = UNSET
     early_copy: EarlyCopyBody | UnsetType = UNSET
     leader_priority: int = 0
     stalled_recently: bool = False

@@ -94,11 +94,10 @@ def test_a_database_that_is_larger_than_its_keys_is_explained(cluster, found):
     assert mentions(found()[0]["evidence"], "database 100.0 MiB", "values take 60.0 MiB", "frees whole pages")
 
 
-@pytest.mark.parametrize("free_bytes", [0, 2000 * MIB], ids=["0.9", "0.8"])
-def test_a_quota_is_named_in_place_of_the_free_space(cluster, found, free_bytes):
+def test_a_quota_is_named_in_place_of_the_free_space(cluster, found):
     fill(cluster, 2)
     stop(cluster, 2, purgeable=0)
-    cluster.nodes[2].update(fatal="appending failed with EDQUOT: Disk quota exceeded", free_bytes=free_bytes)
+    cluster.nodes[2]["over_quota"] = True
     (finding,) = found()
     assert finding["evidence"].startswith("has reached its disk quota")
     assert "raise the disk quota" in finding["fix"]

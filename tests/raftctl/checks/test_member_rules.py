@@ -314,7 +314,7 @@ def test_the_target_needs_space_for_what_it_receives(leader, target, data_bytes)
 
 
 def test_a_quota_of_unknown_size_refuses_no_rebuild():
-    observed = with_store({}, {"free_bytes": 0, "fatal": "appending failed with EDQUOT: Disk quota exceeded"})
+    observed = with_store({}, {"version": "0.9.0", "free_bytes": 0, "over_quota": True})
     assert enough_space(observed, 3).verdict == "warn"
 
 
