@@ -428,6 +428,20 @@ def test_a_missing_index_is_no_problem_at_all(long_log):
     assert (report["problems"], report["notes"]) == ([], [])
 
 
+def test_a_gap_among_the_files_of_an_interrupted_purge_is_no_damage(long_log):
+    first, _, third = sorted((long_log / "log").glob("*.seg"))
+    left = first.read_bytes()
+    directory = open_dir(long_log)
+    upto = directory.log.state().last
+    directory.snapshots.build(upto, stored(1, 1, 1, 2, 3), [b"state"])
+    directory.log.purge(upto)
+    directory.close()
+    first.write_bytes(left)  # a purge removes the newest file first
+    report = describe(long_log)
+    assert report["problems"] == []
+    assert [segment["file"] for segment in report["log"]["segments"]] == [third.name]
+
+
 def test_damage_in_a_sealed_segment_hides_nothing_before_it(long_log):
     first, second, third = sorted((long_log / "log").glob("*.seg"))
     overwrite(second, 900)

@@ -61,6 +61,7 @@ from raft_engine.storage.log.checks import (
     check_purge_mark,
     check_segment_names,
     load_segment,
+    paths_in_log,
     segment_paths,
 )
 from raft_engine.storage.log.damage_note import NOTE_NAME, load_note
@@ -360,9 +361,7 @@ class _Inspection:
             return None
 
         marks = read_marks(self._path, self._files)
-        by_first_index = segment_paths(directory, self._files)
-        # Like a start, leave out any segment that is newer than the newest one in the marks.
-        paths = [by_first_index[index] for index in sorted(by_first_index) if index <= marks.newest]
+        paths = paths_in_log(segment_paths(directory, self._files), marks)
         self._attempt(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
         self._log_state = None  # `inspect_until_stable` may have called this method before
         segments, outline, last, is_complete = self._read_segments(paths, marks)
