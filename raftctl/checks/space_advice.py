@@ -50,7 +50,9 @@ def to_free_space(facts: DoctorInput, status: NodeStatus, short: Sequence[NodeSt
     return Advice(
         _to_purge(facts, status, short),
         _for_retired_data(facts, status),
-        "delete files that belong to no node, or enlarge the disk" if may_have_other_files else "enlarge the disk",
+        "free disk space by deleting files that belong to no node, or enlarge the disk"
+        if may_have_other_files
+        else "enlarge the disk",
         _to_delete_keys(facts.now, status, short),
     )
 
