@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import resource
 import stat
 from collections.abc import Callable
 from contextlib import suppress
@@ -114,3 +115,8 @@ def keep_attributes(descriptor: int, target: Path) -> bool:
         if hasattr(os, "setxattr"):  # only Linux has it
             os.setxattr(descriptor, _ACCESS_LIST, os.getxattr(target, _ACCESS_LIST))
     return os.fstat(descriptor).st_uid == old.st_uid
+
+
+def blocks_read() -> int:
+    """Return how many blocks this thread has read from a disk. Systems other than Linux count the whole process."""
+    return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock

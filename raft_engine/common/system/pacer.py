@@ -28,7 +28,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import ClassVar, Final, TypeVar
 
-from raft_engine.common.system.threads import blocks_read
+from raft_engine.common.system.durable import blocks_read
 
 T = TypeVar("T")
 

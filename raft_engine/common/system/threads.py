@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import resource
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -136,8 +135,3 @@ def in_daemon_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
     future = workers.call(function)
     workers.shutdown(wait=False)
     return future
-
-
-def blocks_read() -> int:
-    """Return how many blocks this thread has read from a disk. Systems other than Linux count the whole process."""
-    return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock

@@ -42,7 +42,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from raft_engine.common.system.threads import blocks_read
+from raft_engine.common.system.durable import blocks_read
 from raft_engine.errors import Damaged, Panicked, RaftError, Stopped, StorageFailed
 from raft_engine.kv.commands import Command, Result, WireOperation
 from raft_engine.kv.digests import MARK_DATA, Digest

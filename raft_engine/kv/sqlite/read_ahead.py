@@ -12,7 +12,7 @@ from typing import Final
 
 import apsw
 
-from raft_engine.common.system.threads import blocks_read
+from raft_engine.common.system.durable import blocks_read
 from raft_engine.kv.sqlite.read_hook import DATABASE_FILE, can_hook_reads, hooked_reads, prefetcher
 
 PART_BYTES: Final = 480 * 1024
