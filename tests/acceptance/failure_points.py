@@ -492,6 +492,9 @@ class Replace(Subject):
         return self.target in self.members and self._old not in self.members
 
     def finish_by_hand(self, words):
+        """A context does not follow a change of members that was finished on another machine."""
+        if (self.cluster.directory / "colleague").exists():
+            self.cluster.raftctl("context", "refresh")
         for node in self.cluster:
             if node not in self.members:
                 self.start_empty(node)
