@@ -22,8 +22,8 @@ import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -48,6 +48,8 @@ SMALL_DISK: Final = "160m"
 """Room for three log segments and the rest; what the node with the small disk has."""
 EFFECT_S: Final = 12.0
 """How long a fault may take to show: a segment has to fill up, a snapshot to be due."""
+REPORT_S: Final = 5.0
+"""How long the leader may take to learn that a disk has space again. It asks about once a second."""
 CHECK_EVERY: Final = 4
 DELETED_BYTES: Final = 6_000_000
 
@@ -290,9 +292,16 @@ class Campaign:
             os.killpg(node.process.pid, signal.SIGKILL)  # the tracer and the node
         node.kill()
 
+    @contextmanager
+    def _leaving_free(self, node: Node, free_bytes: int) -> Iterator[None]:
+        """Fill a disk for a while. If the next fault strikes another voter at once, the leader refuses puts."""
+        with leaving_free(node.data, free_bytes):
+            yield
+        self._ledger.may_be_full_until = time.monotonic() + REPORT_S
+
     def _fill(self, node: Node) -> None:
         """Take all the room there is, until the node notices; then give it back."""
-        with leaving_free(node.data, 0):
+        with self._leaving_free(node, 0):
             end = time.monotonic() + 2 * EFFECT_S
             while _works(node) and time.monotonic() < end:
                 self._ledger.more(50, 1.0)
@@ -312,7 +321,7 @@ class Campaign:
             database, log_from = newest_file(node.data / "sm"), node.log.stat().st_size
             node.post("/v1/trigger/purge-log", {"upto": 10**12}, wait="60s")  # ends the preparation of a segment
             wait_until(lambda: not Path(f"{database}-wal").stat().st_size, "the write-ahead log is empty")
-            with leaving_free(node.data, DELETED_BYTES // 3):
+            with self._leaving_free(node, DELETED_BYTES // 3):
                 for prefix in ("old/", "new/"):
                     size = database.stat().st_size - 0.9 * DELETED_BYTES
                     cluster.raftctl("kv", "delete", "--prefix", prefix, "--yes", "--confirm", cluster.name)

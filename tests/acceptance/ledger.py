@@ -15,6 +15,7 @@ import http.client
 import json
 import random
 import threading
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, Self
@@ -62,6 +63,8 @@ class Ledger:
         """How many were acknowledged."""
         self.repeated = 0
         """How many attempts had no or an unknown outcome."""
+        self.may_be_full_until = float("-inf")
+        """The monotonic time until which status 507 is a correct answer."""
         self.unexpected: list[str] = []
         self._threads = [threading.Thread(target=self._write, args=(number,), daemon=True) for number in range(WRITERS)]
 
@@ -135,7 +138,8 @@ class Ledger:
                         self._gate.notify_all()
                     break
                 self.repeated += 1
-                if status not in {0, 421, 500, 503, 504}:
+                is_full = status == http.client.INSUFFICIENT_STORAGE and time.monotonic() < self.may_be_full_until
+                if not is_full and status not in {0, 421, 500, 503, 504}:
                     self.unexpected.append(f"{key}: {status}")
                 connection.close()
                 connection = None
