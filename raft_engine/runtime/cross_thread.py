@@ -5,6 +5,7 @@ loop. A method that needs the engine's thread raises an error elsewhere, which n
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
@@ -116,12 +117,19 @@ def submit(work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEve
     async def run() -> T:
         return await work()
 
+    def close_if_dropped(_future: Future[T]) -> None:
+        """Prevent the warning about a coroutine that was never awaited, if the loop was closed before it could start."""
+        if loop.is_closed() and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+            coroutine.close()
+
     coroutine = run()
     try:
-        return asyncio.run_coroutine_threadsafe(coroutine, loop)
+        future = asyncio.run_coroutine_threadsafe(coroutine, loop)
     except RuntimeError:
         coroutine.close()
         raise Stopped(_OVER) from None
+    future.add_done_callback(close_if_dropped)
+    return future
 
 
 async def awaited_result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 from concurrent.futures import Future
 
 import pytest
 
 from raft_engine.errors import Stopped
-from raft_engine.runtime.cross_thread import Home, result_of
+from raft_engine.runtime.cross_thread import Home, result_of, submit
 from raft_engine.runtime.metrics_watch import MetricsWatch
 from raft_engine.types.ids import PeerId
 from raft_engine.types.metrics import RaftMetrics, ServerState
@@ -41,6 +42,17 @@ def test_metrics_are_the_last_ones_if_the_loop_ends_before_it_answers():
 def test_work_that_an_ended_loop_has_dropped_is_an_error():
     with pytest.raises(Stopped):
         result_of(Future(), lambda: True)
+
+
+def test_work_that_a_closed_loop_has_not_started_causes_no_warning(recwarn):
+    loop = asyncio.SelectorEventLoop()
+    future = submit(asyncio.Event().wait, loop)
+    loop.close()
+    with pytest.raises(Stopped):
+        result_of(future, loop.is_closed)
+    del future
+    gc.collect()
+    assert [] == [str(warning.message) for warning in recwarn]
 
 
 def test_a_timeout_of_the_work_itself_is_raised():
