@@ -11,7 +11,7 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.leader_fitness import space_needed_bytes
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.checks.space_advice import removable_bytes, space_of, to_free_space
-from raftctl.cluster.models import NodeStatus, Reserve, Space
+from raftctl.cluster.models import NodeStatus, Reserve
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.wording import STORE_IS_FULL
 from raftctl.text import human_bytes
@@ -83,12 +83,12 @@ def _breakdown(facts: DoctorInput, status: NodeStatus) -> str:
     if not parts:
         return "it does not report what takes the space"
     unknown_rest = " (it does not report the rest)" if space.other_bytes is None else ""
-    return f"in use: {', '.join(parts)}{unknown_rest}{_explain_database(status, space)}"
+    return f"in use: {', '.join(parts)}{unknown_rest}{_explain_database(status)}"
 
 
-def _explain_database(status: NodeStatus, space: Space) -> str:
+def _explain_database(status: NodeStatus) -> str:
     """Return why the database is larger than the sum that `kv usage` shows, or "" if the sizes hardly differ."""
-    if status.application or status.data_bytes is None or space.state_bytes - status.data_bytes < _NOTICEABLE_BYTES:
+    if status.application or status.data_bytes is None or status.file_bytes - status.data_bytes < _NOTICEABLE_BYTES:
         return ""
     return (
         f"; the keys and values take {human_bytes(status.data_bytes)} of the database, and the rest is mostly its index "

@@ -94,6 +94,14 @@ def test_a_database_that_is_larger_than_its_keys_is_explained(cluster, found):
     assert mentions(found()[0]["evidence"], "database 100.0 MiB", "values take 60.0 MiB", "frees whole pages")
 
 
+def test_a_database_that_the_node_could_not_open_is_not_called_empty(cluster, found):
+    fill(cluster, 2)
+    cluster.nodes[2]["kv"] = {"keys": 0, "bytes": 0}
+    evidence = found()[0]["evidence"]
+    assert "database 100.0 MiB" in evidence
+    assert "values take" not in evidence
+
+
 def test_a_quota_is_named_in_place_of_the_free_space(cluster, found):
     fill(cluster, 2)
     stop(cluster, 2, purgeable=0)
