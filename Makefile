@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-tenth test-wheel test-lowest test-newest test-python quick acceptance rehearsal kubernetes compose pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-operator failure-points self-healing coordination-campaign crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
+.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-wheel test-lowest test-newest test-python quick acceptance rehearsal kubernetes compose pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-operator failure-points self-healing coordination-campaign crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -127,16 +127,12 @@ help: ## List these targets
 		words = split($$2, word, " "); for (i = 1; i <= words; i++) { \
 			if (length(line word[i]) > 79) { print line; line = sprintf("%24s", "") } line = line " " word[i] } print line }' Makefile
 
-test-rest: $(TOOLS) ## What test-all adds to test: the slow tests, slices of the simulators, the wheel, and a tenth of the full tier
+test-rest: $(TOOLS) ## What test-all adds to test: the slow tests, slices of the simulators, the wheel, and a sample of the full tier
 	@sh scripts/install_etcd.sh
 	@sh scripts/campaigns.sh
 
 test-plain: $(TOOLS) ## The tests that start no cluster of processes; TESTS="--tier slow" for one tier
 	@$(IN_SANDBOX) $(TEST_PLAIN) -m "$(MARKS)"
-	@rm -rf $(SANDBOX)
-
-test-tenth: $(TOOLS) ## A tenth of the full tier, chosen by the commit; a test is skipped if its tool is missing
-	@$(IN_SANDBOX) REQUIRE_TOOLS= $(TEST) --tier full --tenth "$$(git rev-parse HEAD)"
 	@rm -rf $(SANDBOX)
 
 test-wheel: $(TOOLS) ## Build the plain wheel from the sdist, install it elsewhere, and run the main commands with it

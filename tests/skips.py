@@ -1,7 +1,7 @@
 """Keeps CI from passing without a check: with REQUIRE_TOOLS=1, a skipped test fails.
 
 A test that lacks a tool or a privilege just calls `pytest.skip`. The only skips that CI accepts are
-those whose reason comes from `does_not_apply`.
+those whose reason comes from `does_not_apply`, and those of tests with `MAY_SKIP` in their stash.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import os
 
 import pytest
 
+MAY_SKIP = pytest.StashKey[bool]()
 _ACCEPTED = "does not apply: "
 
 
@@ -27,8 +28,9 @@ def _checked(report):
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport():
-    return _checked((yield))
+def pytest_runtest_makereport(item: pytest.Item):
+    report = yield
+    return report if MAY_SKIP in item.stash else _checked(report)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

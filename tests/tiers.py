@@ -14,13 +14,18 @@ from pathlib import Path
 
 import pytest
 
+from tests.skips import MAY_SKIP
+
 TIERS = ("quick", "slow", "full")
+ONE_IN = 20
 _MARKED_FILE = re.compile(rb"^pytestmark = .*\bpytest\.mark\.(slow|full)\b", re.MULTILINE)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", action="append", choices=TIERS, help="run only this tier; may be repeated")
-    parser.addoption("--tenth", metavar="TEXT", help="run a tenth of the tests, chosen by this text")
+    parser.addoption(
+        "--sample-full", metavar="TEXT", help=f"add one in {ONE_IN} tests of the tier full, chosen by this text"
+    )
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -45,8 +50,12 @@ def _tiers(items: list[pytest.Item]) -> dict[pytest.Item, str]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    wanted = [item for item, tier in _tiers(items).items() if tier in (config.option.tier or TIERS)]
-    if config.option.tenth is not None:
-        wanted = wanted[int.from_bytes(sha256(config.option.tenth.encode()).digest()) % 10 :: 10]
-    config.hook.pytest_deselected(items=list(set(items).difference(wanted)))
-    items[:] = wanted
+    tiers = _tiers(items)
+    wanted = {item for item in items if tiers[item] in (config.option.tier or TIERS)}
+    if config.option.sample_full is not None:
+        first = int.from_bytes(sha256(config.option.sample_full.encode()).digest()) % ONE_IN
+        for item in [item for item in items if tiers[item] == "full"][first::ONE_IN]:
+            item.stash[MAY_SKIP] = True  # only .ci/full installs all tools of that tier
+            wanted.add(item)
+    config.hook.pytest_deselected(items=[item for item in items if item not in wanted])
+    items[:] = [item for item in items if item in wanted]
