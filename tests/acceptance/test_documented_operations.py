@@ -94,7 +94,7 @@ class Site:
         return Reader(self.cluster, sections(page)[heading])
 
 
-@pytest.fixture(params=["directly", "through-nginx"])
+@pytest.fixture(params=["directly", pytest.param("through-nginx", marks=pytest.mark.full)])
 def site(request, lived_in: LivedIn, monkeypatch) -> Iterator[Site]:
     site = Site(lived_in, Balancer(lived_in) if request.param == "through-nginx" else None)
     context = lived_in.config.read_text()

@@ -100,7 +100,6 @@ def test_a_restored_single_voter_builds_a_full_snapshot(lived_in):
     wait_until(lambda: snapshots(node) == ["full"], "it has a second copy")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("version", "kind"), [("0.2.0", "full"), ("0.3.0", "point")])
 def test_nodes_of_two_versions_rebuild_each_other_under_load(make_cluster, tmp_path, version, kind):
     released = source_of(RELEASED[version], tmp_path)

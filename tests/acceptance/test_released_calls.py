@@ -13,7 +13,7 @@ from tests.acceptance.cluster import ROOT
 from tests.acceptance.releases import RELEASED, source_of
 from tests.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 PROGRAM = ROOT / "tests" / "recipes" / "golden" / "call_table.py"
 LIFTED = ("takes a derived helper", "a late subclass")
 """The calls that only 0.4.0 refuses."""

@@ -18,6 +18,7 @@ from tests.acceptance.releases import RELEASED, old_raftctl, source_of
 from tests.acceptance.tls_files import Files
 
 pytestmark = pytest.mark.slow
+FIRST, *BETWEEN, LAST = RELEASED
 
 PROGRAM = """
 import asyncio, sys
@@ -54,7 +55,7 @@ asyncio.run(main(*sys.argv[1:]))
 """The example of README 0.1.0, with a line that prints and one that ends it."""
 
 
-@pytest.fixture(params=["0.1.0"])
+@pytest.fixture(params=[FIRST])
 def released(request, tmp_path) -> Path:
     """The source of a released version."""
     return source_of(RELEASED[request.param], tmp_path)
@@ -66,7 +67,11 @@ def wait_until_caught_up(cluster, node):
     node.wait(lambda status: (status["applied"] or {"index": 0})["index"] >= upto, "it has caught up")
 
 
-@pytest.mark.parametrize("released", RELEASED, indirect=True)
+@pytest.mark.parametrize(
+    "released",
+    [FIRST, *(pytest.param(version, marks=pytest.mark.full) for version in BETWEEN), LAST],
+    indirect=True,
+)
 def test_a_cluster_is_upgraded_node_by_node_and_loses_nothing(make_cluster, released: Path):
     cluster = make_cluster()
     for node in cluster:
@@ -131,7 +136,7 @@ def test_an_old_program_goes_on_with_its_data(make_cluster, released: Path, tmp_
     assert totals == [["5"], ["10"], ["15"]]
 
 
-@pytest.mark.parametrize("released", [list(RELEASED)[-1]], indirect=True)
+@pytest.mark.parametrize("released", [LAST], indirect=True)
 def test_the_main_commands_work_on_nodes_of_the_last_release(make_cluster, released: Path):
     cluster = make_cluster()
     for node in cluster:

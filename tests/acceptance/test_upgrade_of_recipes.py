@@ -13,7 +13,7 @@ from tests.acceptance.cluster import ROOT
 from tests.acceptance.releases import source_of
 from tests.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 PROGRAM = ROOT / "tests" / "recipes" / "golden" / "shop.py"
 SNAPSHOT = "raft.read(id) and raft.run(lambda raft: raft.trigger.snapshot(wait_s=60)).observed"
 PURGE = "raft.run(lambda raft: raft.trigger.purge_log(raft.metrics().snapshot.index, wait_s=60)).observed"
