@@ -33,6 +33,7 @@ from scripts.published_results import (
     ZOOKEEPER,
     Row,
     Rows,
+    Run,
     below,
     caveats,
     read,
@@ -170,25 +171,43 @@ def _blocks_for_users(rows: Rows, sections: dict[str, Rows]) -> dict[str, str]:
 
 
 def _runs(sections: dict[str, Rows]) -> str:
-    """Return a table of the runs behind the page: what each has measured, where, and under which load."""
-    headings = _headings()
-    runs = {row.run.about["date"]: row.run for rows in sections.values() for row in rows.values()}
-    lines = []
-    for date, run in sorted(runs.items()):
-        measured = []
-        for block, rows in sections.items():
-            count = sum(row.run.about["date"] == date for row in rows.values())
-            if count:
-                measured.append(headings[block] + ("" if count == len(rows) else f" ({count} of {len(rows)} rows)"))
-        what = "all" if len(runs) == 1 else "; ".join(measured)
-        load = run.load + (", **busy**" if run.was_busy else "")
-        lines.append((what, run.about["version"] + run.footnote, run.about["machine"], load))
+    """Return the machines behind the page, each with a table of what was measured on it."""
+    runs = sorted((row.run for rows in sections.values() for row in rows.values()), key=lambda run: run.about["date"])
+    parts = []
+    for machine in dict.fromkeys(run.about["machine"] for run in runs):
+        parts.append(_paragraph(f"These rows were measured on {machine}:"))
+        parts.append(_versions_table(sections, [run for run in runs if run.about["machine"] == machine]))
     notes = []
-    if any(run.footnote for run in runs.values()):
+    if any(run.footnote for run in runs):
         notes.append("In the tables below, † marks the rows of the runs that have it here.")
-    if any(run.was_busy for run in runs.values()):
+    if any(run.was_busy for run in runs):
         notes.append(f"A load above {BUSY_LOAD} counts as busy. Other programs may have disturbed such a run.")
-    return table(("tables", "version", "machine", "load before the run"), lines) + _note(*notes)
+    return "\n\n".join(parts) + _note(*notes)
+
+
+def _versions_table(sections: dict[str, Rows], runs: list[Run]) -> str:
+    """Return a table with one line for the runs of each version. Busy runs have a line of their own."""
+    groups: dict[tuple[str, bool], list[Run]] = {}
+    for run in runs:
+        groups.setdefault((run.about["version"] + run.footnote, run.was_busy), []).append(run)
+    lines = []
+    for (version, was_busy), group in groups.items():
+        load = max(group, key=lambda run: run.load_figure).load + (", **busy**" if was_busy else "")
+        lines.append((_measured_by(group, sections), version, load))
+    return table(("tables", "version", "highest load before a run"), lines)
+
+
+def _measured_by(runs: list[Run], sections: dict[str, Rows]) -> str:
+    """Return the headings of the tables that have rows from these runs."""
+    counts = {block: sum(row.run in runs for row in rows.values()) for block, rows in sections.items()}
+    if all(counts[block] == len(rows) for block, rows in sections.items()):
+        return "all"
+    headings = _headings()
+    return "; ".join(
+        headings[block] + ("" if counts[block] == len(rows) else f" ({counts[block]} of {len(rows)} rows)")
+        for block, rows in sections.items()
+        if counts[block]
+    )
 
 
 def _headings() -> dict[str, str]:

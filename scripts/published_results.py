@@ -56,8 +56,13 @@ class Run:
         return f"load average {self.about['load_before']:.2f}"
 
     @property
+    def load_figure(self) -> float:
+        """The number in `load`."""
+        return self.about.get("busy_before", self.about.get("load_before"))
+
+    @property
     def was_busy(self) -> bool:
-        return self.about.get("busy_before", self.about.get("load_before")) > BUSY_LOAD
+        return self.load_figure > BUSY_LOAD
 
 
 @dataclass(frozen=True)

@@ -46,7 +46,7 @@ def beside_etcd(ours: list[float], etcd: list[float], ratio: float) -> dict:
 
 def test_a_whole_run_leaves_nothing_of_earlier_runs(pages_with):
     pages = pages_with({})
-    assert "| all | 9.0.0 | 8 processors of Z80 | 0.04 processors in use |" in pages[PAGE]
+    assert "| all | 9.0.0 | 0.04 processors in use |" in pages[PAGE]
     assert "| 3 of 7 s |" in pages[PAGE]
     assert "The peer is etcd ." not in pages[PAGE]
     for text in (pages[PAGE], pages[PLOT], pages[README].partition("## Performance")[2]):
@@ -68,15 +68,22 @@ def test_users_see_the_secured_rates_and_developers_the_others(pages_with):
 def test_pieces_of_one_version_and_machine_get_no_footnote(pages_with):
     later = {"about": QUIET | {"date": "2030-01-02", "busy_before": 0.11}}
     page = pages_with({"*": later, TRANSFER + OUTAGE: {"about": QUIET}}, about={"version": "0.1.0"})[PAGE]
-    assert "| Changes of leader (1 of 6 rows) | 9.0.0 | 8 processors of Z80 | 0.04 processors in use |" in page
-    assert "0.11 processors in use" in page
+    assert "| all | 9.0.0 | 0.11 processors in use |" in page
     assert "†" not in page
+
+
+def test_each_machine_is_named_once(pages_with):
+    other = {"about": QUIET | {"date": "2030-01-02", "machine": "4 processors of 6502"}}
+    older = {"about": QUIET | {"date": "2029-01-01", "version": "8.0.0"}}
+    page = pages_with({TRANSFER + OUTAGE: other, BUSY_REBUILD: older})[PAGE]
+    assert (page.count("Z80"), page.count("6502")) == (1, 1)
+    assert "| Changes of leader (1 of 6 rows) | 9.0.0 † |" in page.partition("6502")[2]
 
 
 def test_a_row_of_another_version_or_of_a_busy_run_says_so(pages_with):
     earlier = {"date": "2029-01-01", "version": "8.0.0", "machine": QUIET["machine"], "load_before": 3.4}
     pages = pages_with({BUSY_REBUILD: {"about": earlier}})
-    assert "| 8.0.0 † | 8 processors of Z80 | load average 3.40, **busy** |" in pages[PAGE]
+    assert "| 8.0.0 † | load average 3.40, **busy** |" in pages[PAGE]
     assert "† marks a separate run of version 8.0.0." in pages[PLOT]
     assert "of version 8.0.0 or version 9.0.0" in pages[README]
     for text in (pages[README], pages[PLOT]):
