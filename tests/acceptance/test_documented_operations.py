@@ -34,9 +34,9 @@ FOLLOWED = {
     "triggers.md": ["elect", "Forcing an election", "transfer-leader", "heartbeat", "snapshot", "purge-log"],
     "maintenance.md": [
         *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
-        *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade node by node"),
-        *("The way back", "Upgrade the operating system"),
+        *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade the operating system"),
     ],
+    "upgrade.md": ["Upgrade node by node", "The way back"],
     "rejoin.md": ["rejoin-node", "Retired data"],
     "repairs.md": ["Automatic repairs", "On a timer"],
     "runbooks.md": [RESUMING, OWN],

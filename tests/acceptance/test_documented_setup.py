@@ -113,9 +113,9 @@ def test_timers_a_renewal_an_upgrade_and_the_way_back(page):
     earlier = cluster[1].software
     shutil.copytree(cluster.directory / "wheels", cluster.directory / "wheels-0.8.0")
     write_wheels(cluster.directory / "wheels", first=": newer")
-    page.follow("maintenance.md", "Upgrade node by node")
+    page.follow("upgrade.md", "Upgrade node by node")
     assert cluster[1].software != earlier
-    page.follow("maintenance.md", "The way back")
+    page.follow("upgrade.md", "The way back")
     assert cluster[1].software == earlier
 
 

@@ -38,11 +38,10 @@ ALIKE = {
     "late writer": ("locked bash -c 'seq 9999 > >(sleep 0.2; gzip > a.gz)'; locked zcat a.gz | wc -l", "9999"),
 }
 """A line of bash, and its output."""
-DIFFERENT = {
+DIFFERENT_IN_TEXT = {
     "The lock is held at the timeout": ("locked if-free true; echo $?", "1", "6"),
     "The program is not found": ("locked ./missing; echo $?", "69", "127"),
     "The program is not executable": ("touch a; locked ./a; echo $?", "69", "126"),
-    "A script has no `#!` line": ("echo true > a; chmod +x a; locked ./a; echo $?", "0", "126"),
     "The holder gets SIGTERM": ("locked stay & await-start; kill $!; wait $!; echo $?", "143 finished", "terminated 7"),
     "The holder is killed": (
         "locked stay & await-start; kill -KILL $!; if-free true; [ $? = 1 ] || locked true",
@@ -55,6 +54,10 @@ DIFFERENT = {
         "terminated 0",
     ),
     "The command starts a daemon": ("locked setsid -f stay; await-start; if-free true; echo $?", "1 finished", "0 finished"),
+}
+"""For a rule in the guide's text: a line of bash, its output with flock, and its output with raftctl."""
+DIFFERENT_IN_TABLE = {
+    "A script has no `#!` line": ("echo true > a; chmod +x a; locked ./a; echo $?", "0", "126"),
     "The command is `setsid JOB`": (
         "locked setsid sh -c 'exit 3'; echo $?; locked setsid -w sh -c 'exit 3'; echo $?",
         "3 3",
@@ -66,7 +69,8 @@ DIFFERENT = {
         "1",
     ),
 }
-"""For a row of the guide: a line of bash, its output with flock, and its output with raftctl."""
+"""Likewise, for a row of the guide's table."""
+DIFFERENT = DIFFERENT_IN_TEXT | DIFFERENT_IN_TABLE
 DIFFERENT_ON_TERMINAL = {
     "The command opens `/dev/tty`": ("locked sh -c 'true < /dev/tty && echo opened || echo failed'", "", "opened", "failed"),
     "You press Ctrl-Z": ("locked ask", CTRL_Z, "Stopped", "cannot be suspended"),
@@ -133,7 +137,7 @@ def test_an_intended_difference_on_a_terminal(shell, tool, case):
 def test_the_guide_lists_these_differences():
     section = GUIDE.read_text().partition("### Differences from flock\n")[2].partition("\n#")[0]
     _title, *cases = [line.split("|")[1].strip() for line in section.splitlines() if line.startswith("| ")]
-    assert cases == [*DIFFERENT, *DIFFERENT_ON_TERMINAL]
+    assert cases == [*DIFFERENT_IN_TABLE, *DIFFERENT_ON_TERMINAL]
 
 
 @pytest.mark.parametrize(

@@ -35,8 +35,8 @@ def test_an_event_runs_on_the_cluster_that_began_before_it():
     [
         ("maintenance.md", "Add nodes", 3),
         ("maintenance.md", "Remove nodes", 1),
-        ("maintenance.md", "Upgrade node by node", 1),
-        ("maintenance.md", "The way back", 2),
+        ("upgrade.md", "Upgrade node by node", 1),
+        ("upgrade.md", "The way back", 2),
         ("disaster.md", "A majority is gone", 4),
         ("backup-copies.md", "Check the copies", 2),
         ("backup-copies.md", "Restore from the copy", 3),

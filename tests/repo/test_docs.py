@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from raftctl.cli.app import whole_tree
+from tests.acceptance.releases import RELEASED
 from tests.repo.tree import tracked
 from tests.samples import sections
 
@@ -29,8 +30,15 @@ RELEASED_ADDRESSES = [
     *("kubernetes.md#add-nodes", "kubernetes.md#remove-nodes", "kubernetes.md#rebuild-a-node", "kubernetes.md#back-up"),
     *("kubernetes.md#restore-a-backup", "kubernetes.md#recover-from-a-lost-majority", "http-api.md"),
     *("kubernetes.md#change-settings-or-upgrade", "kubernetes.md#change-certificates-and-tokens"),
+    *(
+        "deploys.md#retire-a-flag",
+        "deploys.md#roll-back",
+        "earlier-versions.md#downgrades",
+        "troubleshooting.md#a-full-store",
+    ),
+    *("limits.md#expiring-keys", "limits.md#http-clients-of-a-node"),
 ]
-"""What the programs of 0.1.0 to 0.7.0 print. Never remove an address."""
+"""What the programs and alerts of 0.1.0 to 0.8.0 print. Never remove an address."""
 SOURCES = [f"/{path.relative_to(ROOT)}" for path in tracked("*.py", "*.pyi")]
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 
@@ -72,6 +80,13 @@ def test_every_address_in_the_source_leads_somewhere():
     ]
     assert named
     assert [(name, address) for name, address in named if not leads_somewhere(address)] == []
+
+
+def test_the_manual_has_the_commit_of_each_release():
+    assert (
+        dict(re.findall(r"^\| (\S+) \| `(\w+)` \|$", sections("earlier-versions.md")["Get a release"], re.MULTILINE))
+        == RELEASED
+    )
 
 
 def test_every_page_is_in_the_navigation():

@@ -26,7 +26,7 @@ def upgrade(cluster: Cluster) -> str:
 
 def way_back(cluster: Cluster) -> str:
     """The last release runs on the data of this version, and is then upgraded again."""
-    dry_run, line = shown("maintenance.md", "The way back")
+    dry_run, line = shown("upgrade.md", "The way back")
     shutil.copytree(RELEASED_WHEELS, cluster.operator.home / line.partition("--package ")[2], dirs_exist_ok=True)
     differences = cluster.operator.data(dry_run)["differences"]
     named = {one["node"] for one in differences if one["is_downgrade"]}
@@ -50,7 +50,7 @@ def adopt(cluster: Cluster) -> str:
 
 
 def upgrade_command(wheels: str = "wheels") -> str:
-    (line,) = shown("maintenance.md", "Upgrade node by node", {"wheels": wheels})
+    (line,) = shown("upgrade.md", "Upgrade node by node", {"wheels": wheels})
     return f"{line} --yes"
 
 
