@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -166,15 +166,15 @@ class CertificateFolder:
         self.write(files, replaces=renew, hint=hint)
         return Made(certificate, key, read_certificates(pair.certificate)[0])
 
-    def drop_earlier_authorities(self, unused: Collection[str] = ()) -> Sequence[Certificate]:
+    def drop_earlier_authorities(self, is_unused: Callable[[str], bool] = lambda _stem: False) -> Sequence[Certificate]:
         """Trust only the latest CA, and return the dropped CAs.
 
         The call is refused while a certificate in the directory is signed by an earlier CA, unless it is revoked, or
-        its stem is in `unused`.
+        `is_unused` holds for its stem.
         """
         path = self.certificate(_AUTHORITY)
         latest, *earlier = certificates_in(path)
-        unrenewed = [stem for stem in self._stems_signed_by(earlier) if stem not in unused and not self.is_revoked(stem)]
+        unrenewed = [stem for stem in self._stems_signed_by(earlier) if not is_unused(stem) and not self.is_revoked(stem)]
         if unrenewed:
             message = f"{listed(unrenewed)}: still signed by an earlier CA"
             hint = Advice("renew first", self.command(Command("cert renew", *unrenewed)))

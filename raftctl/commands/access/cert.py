@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
@@ -85,13 +86,13 @@ def ca(
         session.output.note(f"Copy {authority}, but never ca.key, to every client.")
 
 
-def _decommissioned(folder: CertificateFolder) -> set[str]:
-    """Return the stems of the removed nodes whose machines are disabled or gone."""
-    return {f"node-{node_id}" for node_id in notes_of(folder).decommissioned}
+def _is_decommissioned(folder: CertificateFolder, stem: str) -> bool:
+    """Return whether a certificate belongs to a removed node whose machine is disabled or gone."""
+    return stem in {f"node-{node_id}" for node_id in notes_of(folder).decommissioned}
 
 
 def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
-    dropped = [one.subject for one in folder.drop_earlier_authorities(unused=_decommissioned(folder))]
+    dropped = [one.subject for one in folder.drop_earlier_authorities(partial(_is_decommissioned, folder))]
     path = folder.certificate("ca")
     would = "would trust" if session.flags.dry_run else "trusts"
     text = f"{path} {would} only the newest CA; dropped: {', '.join(dropped) or 'none'}"
@@ -315,8 +316,7 @@ def renew(
         stems = [_stem_to_renew(folder, name, [*nodes, *clients]) for name in names]
     else:
         admitted = [stem for stem in clients if folder.lines_of(stem)]
-        decommissioned = _decommissioned(folder)
-        stems = [stem for stem in (*nodes, *admitted) if stem not in decommissioned]
+        stems = [*(stem for stem in nodes if not _is_decommissioned(folder, stem)), *admitted]
     if not stems:
         message = f"there are no certificates to renew in {folder.path}"
         raise CtlError("not_found_here", message, hint="pass the certificate directory with --dir")

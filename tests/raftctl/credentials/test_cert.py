@@ -129,6 +129,13 @@ def test_a_decommissioned_node_is_renewed_only_by_name_and_keeps_no_earlier_auth
     assert (folder / "node-2.key").read_bytes() != key
 
 
+def test_an_earlier_authority_that_nothing_uses_is_dropped_without_the_tokens_file(raftctl, folder):
+    for line in ("cert node 1=10.0.0.1", "cert ca --renew", "cert renew"):
+        raftctl(line)
+    (folder / "tokens").write_bytes(b"# not UTF-8: \xe9\n")
+    assert raftctl("cert ca --drop-earlier -o json").data["changed"]
+
+
 def test_the_hint_for_a_node_that_exists_keeps_the_typed_hosts(raftctl, folder):
     raftctl("cert node 1=10.0.0.1")
     [again, _unchanged] = raftctl("cert node 1=10.0.0.9,n1.example.com -o json", code=5).error["hint_commands"]
