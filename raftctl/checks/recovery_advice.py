@@ -447,7 +447,8 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     node = status.node_id
     absence = observed.absence(node)
     if status.full_disk is not None:
-        to_free = f"free disk space on node {node}, then restart its process unless it returns by itself"
+        remedy = "raise the disk quota" if status.over_quota else "free disk space"
+        to_free = f"{remedy} on node {node}, then restart its process unless it returns by itself"
         return to_purge_full_disk(observed, status) or to_free
     if status.fatal is not None:
         return f"fix the cause of the failure of node {node}, and restart its process unless it returns by itself"

@@ -111,6 +111,15 @@ def test_a_quota_is_named_in_place_of_the_free_space(cluster, found):
     assert "raise the disk quota" in finding["fix"]
 
 
+def test_the_advice_for_a_lost_quorum_names_the_quota(cluster, found):
+    stop(cluster, 1, 2, 3, purgeable=0)
+    for status in cluster.nodes.values():
+        status["over_quota"] = True
+    advice = found("leader")[0]["fix"]
+    assert "quota" in advice
+    assert "disk space" not in advice
+
+
 def test_an_older_node_is_described_by_its_status(cluster, found):
     cluster.nodes[2].update(version="0.6.0", free_bytes=MIB, log_bytes=64 * MIB, kv={"bytes": MIB, "file_bytes": 2 * MIB})
     (finding,) = found()
