@@ -70,19 +70,24 @@ class _CommandCaller(Caller):
         return send(request.method, url + path, body=request.body, headers=headers, within_s=retries.attempt_s)
 
     async def _look_again(self, call: Call, retries: Retries) -> bool:
-        """Also repeat the first round if a URL may only have been slow, or if it may be a balancer that hides the leader."""
+        """Also repeat the first round if a URL may only have been slow, or if it may be a balancer that hides the leader.
+
+        Raises:
+            CtlError: The nodes refuse for a reason that no election or restart ends. Only applications wait for a repair.
+        """
         if await super()._look_again(call, retries):
             return True
         errors = {url: call.errors[url] for url in retries.tried}
         refusing = {url for url, error in errors.items() if error.status}.difference(self.members.homes.values())
-        may_be_balancer = bool(refusing) and (call.needs_leader or bool(self.balancers))
+        may_be_balancer = bool(refusing) and (call.needs_leader or len(self.members.urls) > 1)
         if may_be_balancer:
             self.poll()
         may_be_slow = self.http.has_longer_timeout and any(map(self.members.silent.get, errors))
-        if retries.has_looked_again or not (may_be_balancer or may_be_slow):
-            return False
-        retries.has_looked_again = True
-        return True
+        if not retries.has_looked_again and (may_be_balancer or may_be_slow):
+            retries.has_looked_again = True
+            return True
+        retries.raise_if_nodes_refuse()
+        return False
 
 
 class EngineClient(HttpClusterClient):

@@ -25,6 +25,7 @@ _GROWTH: Final = (1, 1, 2, 2, 4)
 _NODE_SHARE: Final = 0.8
 """The share of an attempt's time that the node gets. The rest is for the network."""
 _NETWORK_MAX_S: Final = 1.0
+_OF_BALANCERS: Final = frozenset({"not_an_endpoint", "unclear_answer"})
 _NODES_RUNNING: Final = Advice("check that the nodes are running", Command("status"))
 _jitter: Final = random.SystemRandom()
 
@@ -165,6 +166,13 @@ class Retries:
 
     def distrusts_all(self, urls: Sequence[str]) -> bool:
         return all(isinstance(self._call.errors.get(url), DistrustError) for url in urls)
+
+    def raise_if_nodes_refuse(self) -> None:
+        """End the call if each answer of this round is a node's error that does not pass soon, such as `blank`."""
+        answers = [error for url, error in self._call.errors.items() if url in self.tried and not _is_silence(error)]
+        may_pass = any(error.meaning.try_again or error.code in _OF_BALANCERS for error in answers)
+        if answers and not may_pass and self.unknown_outcome in {None, *answers}:  # no refusal settles an earlier attempt
+            raise self.final(answers[0])
 
     def pause_s(self, error: CtlError, urls: Sequence[str]) -> float:
         """Return how long to wait before the next attempt, which is infinite if there is no time for one.

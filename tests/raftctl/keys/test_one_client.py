@@ -131,6 +131,26 @@ def error_of_put(keys):
     return None
 
 
+@pytest.mark.parametrize("line", ["kv get k", "kv put k v"])
+@pytest.mark.parametrize("down", [(), (1,)])
+@pytest.mark.parametrize(("status", "code"), [(409, "blank"), (503, "recovering"), (500, "fatal")])
+def test_a_command_does_not_wait_for_nodes_that_need_an_operator(cluster, raftctl, monkeypatch, line, down, status, code):
+    monkeypatch.setattr(cluster, "_key_value", lambda _request: problem(status, code))
+    cluster.down |= dict.fromkeys(down, REFUSED)
+    error = raftctl(f"{line} -o json", code=None).error
+    assert (error["code"], "--timeout" in error["message"]) == (code, False)
+
+
+def test_a_command_waits_for_blank_nodes_after_a_lost_reply(cluster, raftctl):
+    answer(cluster, LOST, *[problem(409, "blank")] * 9)
+    raftctl("kv put k v")
+
+
+def test_the_library_waits_for_blank_nodes(cluster):
+    answer(cluster, *[problem(409, "blank")] * 9)
+    assert error_of_put(Keys.from_context()) is None
+
+
 def test_a_write_that_may_be_forgotten_advises_no_longer_timeout(cluster, raftctl):
     lose_reply(cluster, 65_536)
     assert "--timeout" not in raftctl("kv put k v", code=7).err
