@@ -120,8 +120,10 @@ class BaseKeys:
         if any("/v1/kv/" in f"{url}/" for url in urls):  # a node would take the rest of each path for the key
             raise ConfigError("an endpoint includes the path /v1/kv; leave it out, as in https://10.0.0.1:9101")
         driver = type(self)._new_driver()  # noqa: SLF001
+        identity = identity or ClusterIdentity()
+        pinned = identity.id if identity.is_final else ""
         caller = Caller(
-            driver, Endpoints(urls), access, identity=identity or ClusterIdentity(), learn_identity=learn_identity
+            driver, Endpoints(urls), access, identity=identity, pinned_cluster=pinned, learn_identity=learn_identity
         )
         self._store = Store(caller, _checked(timeout_s))
         return self

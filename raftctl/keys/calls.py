@@ -76,6 +76,7 @@ class Caller:
     Args:
         attempt_s: The time for one attempt, after which another endpoint is tried.
         identity: The cluster for calls that name none. If its id is empty, any cluster may serve them.
+        pinned_cluster: The `cluster-id` of an application's context. Every call names it.
         learn_identity: Asks the endpoints for their cluster, and blocks until the deadline at the latest.
         saves_identity: Whether a context is bound to the successor of its cluster beyond this process.
         write_headers: Further headers of every change, for the audit log.
@@ -89,6 +90,7 @@ class Caller:
     _: KW_ONLY
     attempt_s: float = 2.0
     identity: ClusterIdentity = field(default_factory=ClusterIdentity)
+    pinned_cluster: str = ""
     learn_identity: Callable[[Deadline], None] | None = None
     saves_identity: bool = False
     write_headers: Mapping[str, str] = field(default_factory=dict)
@@ -107,6 +109,7 @@ class Caller:
             raise CtlError("bug", f"a dry run was about to send {request.method} {request.path}; nothing was sent")
         if request.is_write and not call.request_id:
             call.request_id = os.urandom(16).hex()
+        call.cluster = call.cluster or self.pinned_cluster
         retries = Retries(call, self.driver.now(), self.attempt_s, request.wait_s or 0.0)
         while True:
             await self._identify_cluster(retries)

@@ -218,6 +218,14 @@ def test_a_call_that_names_its_cluster_follows_no_restore(cluster):
     assert cluster.writes == []
 
 
+def test_a_wrong_cluster_id_is_a_config_error_while_a_node_is_down(cluster, tmp_path, monkeypatch):
+    config = tmp_path / "pinned.toml"
+    config.write_text(f'[contexts.pinned]\nendpoints = {[url(1), url(2), url(3)]}\ncluster-id = "{OTHER}"\n')
+    monkeypatch.setenv("RAFTCTL_CONFIG", str(config))
+    cluster.down[3] = REFUSED
+    assert error_of_put(Keys.from_context("pinned")) is ConfigError
+
+
 def test_the_library_contacts_only_its_endpoints(cluster):
     cluster.requests.clear()
     answer(cluster, problem(503, "no_leader"), LOST)
