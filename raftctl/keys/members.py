@@ -135,8 +135,13 @@ class Members(Endpoints):
 
     def _probe(self, url: str, most_s: float) -> CtlError | None:
         """Return why a URL cannot be used. One that was silent may only be slow, and gets the full timeout. Thread-safe."""
-        within_s = self._http.full_timeout_s if url in self.silent else self._http.poll_timeout_s
-        reply = or_error(self._http.send, "GET", f"{url}/v1/status", within_s=max(min(within_s, most_s), 0.001))
+        timeout_s = self._http.full_timeout_s if url in self.silent else self._http.poll_timeout_s
+        within_s = max(min(timeout_s, most_s), 0.001)
+        ends_at = self._now() + within_s
+        reply = or_error(self._http.send, "GET", f"{url}/v1/status", within_s=within_s)
+        was_dropped = isinstance(reply, CtlError) and isinstance(reply.__cause__, transport.NoReplyError)
+        if was_dropped and (left_s := ends_at - self._now()) > within_s / 2:  # a proxy may drop only this path
+            reply = or_error(self._http.send, "GET", f"{url}/livez", within_s=left_s)
         if isinstance(reply, CtlError):
             self.note_silence(url)
             return reply

@@ -141,6 +141,12 @@ def test_a_distant_endpoint_needs_no_time_for_its_probe(cluster, raftctl, clock,
     assert raftctl(f"kv put k v -e {url(2)} --timeout {timeout}", code=None).code == 0
 
 
+@pytest.mark.parametrize("endpoints", [url(2), f"{url(1)},{url(2)}"])
+def test_keys_pass_a_proxy_that_drops_requests_for_the_status(cluster, raftctl, endpoints):
+    cluster.answers("/v1/status", *[httpx.ReadError("Connection reset by peer")] * 999, method="GET")
+    raftctl(f"kv put k v -e {endpoints}")
+
+
 def test_nothing_goes_to_an_address_that_only_a_redirect_names(cluster, client):
     elsewhere = problem(421, "not_leader", leader={"id": 8, "management": url(8)})
     cluster.answers("/v1/kv/k", *[elsewhere] * 9, method="PUT")
