@@ -36,8 +36,7 @@ from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, ExitCode, or_error
 from raftctl.keys.driver import Driver
 from raftctl.keys.endpoints import Endpoints
-from raftctl.keys.retries import BALANCER_TRIES, Position, Retries, TooLateError, is_worth_repeating
-from raftctl.keys.retries import Call as Call  # noqa: PLC0414 (callers find it here)
+from raftctl.keys.retries import BALANCER_TRIES, Call, Position, Retries, TooLateError, is_worth_repeating
 
 T = TypeVar("T")
 

@@ -7,13 +7,17 @@ of suspending, so its coroutines run to their end without an event loop.
 from __future__ import annotations
 
 import math
+import threading
+from collections import OrderedDict
 from collections.abc import Callable, Coroutine
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt
 
 T = TypeVar("T")
+
+CALLS_AT_ONCE: Final = 32
 
 
 class Event(Protocol):
@@ -37,13 +41,34 @@ class Task(Protocol):
         """Cancel the work, and wait until it can send nothing more."""
 
 
-class Queue(Protocol):
-    """The calls that run, and those that wait for their turn. An event stands for each."""
+class Turns:
+    """The calls that run, and those that wait. An event stands for each.
+
+    A semaphore of `threading` would let a busy thread overtake the waiting ones.
+    """
+
+    def __init__(self) -> None:
+        self._running: set[Event] = set()
+        self._waiting: OrderedDict[Event, None] = OrderedDict()
+        self._lock = threading.RLock()  # a signal handler may make a call
 
     def join(self, turn: Event) -> None:
         """Set the event as soon as it is the call's turn."""
+        with self._lock:
+            self._waiting[turn] = None
+            self._admit()
 
-    def leave(self, turn: Event) -> None: ...
+    def leave(self, turn: Event) -> None:
+        with self._lock:
+            self._waiting.pop(turn, None)
+            self._running.discard(turn)
+            self._admit()
+
+    def _admit(self) -> None:
+        while self._waiting and len(self._running) < CALLS_AT_ONCE:
+            turn, _ = self._waiting.popitem(last=False)
+            self._running.add(turn)
+            turn.set()
 
 
 class Driver(Protocol):
@@ -56,7 +81,7 @@ class Driver(Protocol):
 
     def event(self) -> Event: ...
 
-    async def turns(self, name: str) -> Queue:
+    async def turns(self, name: str) -> Turns:
         """Return the queue with this name, for the calls that share connections with the caller."""
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task: ...

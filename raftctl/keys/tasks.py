@@ -16,8 +16,7 @@ from raftctl.client.connections import IdleConnections
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt, Exchange
 from raftctl.keys.awaited_connection import AwaitedConnection
-from raftctl.keys.driver import Event, Task
-from raftctl.keys.turns import Turns
+from raftctl.keys.driver import Event, Task, Turns
 
 T = TypeVar("T")
 

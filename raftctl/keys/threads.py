@@ -17,8 +17,7 @@ from raft_engine.common.system.forks import PerProcess
 from raftctl.client.connections import Transport
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt
-from raftctl.keys.driver import Event, Task
-from raftctl.keys.turns import Turns
+from raftctl.keys.driver import Event, Task, Turns
 
 T = TypeVar("T")
 

@@ -8,47 +8,18 @@ can cost a lock, or keep it from the next holder.
 from __future__ import annotations
 
 import math
-import threading
-from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from typing import Final
 
 from raftctl.cluster.models import KeyPage
 from raftctl.errors import CtlError
-from raftctl.keys.driver import Driver, Event
+from raftctl.keys.driver import Driver
 from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
 
-CALLS_AT_ONCE: Final = 32
 _WAIT_SHARE: Final = 0.9
 """The share of its time that a call may wait. A write that is sent later might end with an unknown outcome."""
-
-
-class Turns:
-    """The `Queue` of either driver. A semaphore of `threading` would let a busy thread overtake the waiting ones."""
-
-    def __init__(self) -> None:
-        self._running: set[Event] = set()
-        self._waiting: OrderedDict[Event, None] = OrderedDict()
-        self._lock = threading.RLock()  # a signal handler may make a call
-
-    def join(self, turn: Event) -> None:
-        with self._lock:
-            self._waiting[turn] = None
-            self._admit()
-
-    def leave(self, turn: Event) -> None:
-        with self._lock:
-            self._waiting.pop(turn, None)
-            self._running.discard(turn)
-            self._admit()
-
-    def _admit(self) -> None:
-        while self._waiting and len(self._running) < CALLS_AT_ONCE:
-            turn, _ = self._waiting.popitem(last=False)
-            self._running.add(turn)
-            turn.set()
 
 
 @asynccontextmanager

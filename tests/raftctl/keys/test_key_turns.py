@@ -6,7 +6,7 @@ import json
 import pytest
 
 from raftctl.client.http_types import Reply
-from raftctl.keys import AsyncKeys, Delete, ForwardToLeader, Keys, turns
+from raftctl.keys import AsyncKeys, Delete, ForwardToLeader, Keys
 from raftctl.keys.tasks import AsyncioDriver
 from raftctl.keys.threads import ThreadDriver
 from tests.polling import DEADLINE_S, until
@@ -38,7 +38,7 @@ def node(monkeypatch):
     node = Node()
     for driver in (ThreadDriver, AsyncioDriver):
         monkeypatch.setattr(driver, "send", lambda driver, attempt: node.send(driver, attempt))  # noqa: PLW0108 (a method)
-    monkeypatch.setattr(turns, "CALLS_AT_ONCE", 1)
+    monkeypatch.setattr("raftctl.keys.driver.CALLS_AT_ONCE", 1)
     yield node
     node.is_open = True
 
