@@ -176,7 +176,7 @@ class Session:
         self._use_directory_if_no_cluster_is_named()
         self._use_plaintext_if_nodes_do()
         self._resolve_bare_hosts()
-        identity = ClusterIdentity.of_context(self.settings, self.output.note)
+        identity = ClusterIdentity.from_settings(self.settings, self.output.note)
         return self._new_client(self.settings.endpoints, identity)
 
     @property

@@ -52,7 +52,7 @@ class BlockingConnection:
     def _request(self, exchange: Exchange) -> httpx.Response:
         """Send the request, and return the reply once its headers have arrived."""
         self._stream.exchange = exchange
-        request = exchange.prepared(exchange.trace)
+        request = exchange.build_request(exchange.trace)
         try:
             return self._pool.handle_request(request)
         except (httpx.NetworkError, httpx.RemoteProtocolError):

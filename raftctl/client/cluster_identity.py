@@ -65,7 +65,7 @@ class ClusterIdentity:
         """Whether not even a successor may take the place of the cluster."""
 
     @classmethod
-    def of_context(cls, settings: Settings, report: Callable[[Hint], None] = lambda _text: None) -> ClusterIdentity:
+    def from_settings(cls, settings: Settings, report: Callable[[Hint], None] = lambda _text: None) -> ClusterIdentity:
         """Return which cluster must answer. The context has a say only if the endpoints are its own."""
         if settings.endpoints_are_of_context and settings.context is not None:
             return cls(settings.context_name, settings.context.cluster_id, settings.flags.confirm, report)

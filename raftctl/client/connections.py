@@ -101,7 +101,7 @@ class Transport:
         with contextlib.closing(self._connect(exchange.route)) as connection:
             yield from connection.stream(exchange)
 
-    def certificate_of(self, attempt: Attempt) -> bytes:
+    def fetch_certificate(self, attempt: Attempt) -> bytes:
         """Return the certificate that a server presents in the handshake. No request is sent."""
         exchange = Exchange(attempt, only_handshake=True)
         with contextlib.closing(self._connect(exchange.route)) as connection:

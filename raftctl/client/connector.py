@@ -27,18 +27,18 @@ def connect_errors() -> Iterator[None]:
 
 def new_pool(route: Route, backend: httpcore.NetworkBackend) -> httpx.HTTPTransport:
     """Return a pool with this backend. httpx does not pass on httpcore's `network_backend`."""
-    pool = httpx.HTTPTransport(**_options(route))
+    pool = httpx.HTTPTransport(**_build_options(route))
     pool._pool._network_backend = backend  # noqa: SLF001
     return pool
 
 
 def new_async_pool(route: Route, backend: httpcore.AsyncNetworkBackend) -> httpx.AsyncHTTPTransport:
     """Do what `new_pool` does, for asyncio."""
-    pool = httpx.AsyncHTTPTransport(**_options(route))
+    pool = httpx.AsyncHTTPTransport(**_build_options(route))
     pool._pool._network_backend = backend  # noqa: SLF001
     return pool
 
 
-def _options(route: Route) -> dict[str, Any]:
+def _build_options(route: Route) -> dict[str, Any]:
     verify = route.tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # for http, this spares loading the system's authorities
     return {"verify": verify, "proxy": route.proxy, "limits": httpx.Limits(keepalive_expiry=transport.KEEP_S)}

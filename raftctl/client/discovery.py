@@ -40,7 +40,7 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Reply
 from raftctl.client.parallel import ALONE_S, ParallelCalls, call_all
-from raftctl.client.replies import converted, decoded, failure, status_in
+from raftctl.client.replies import converted, decode_status, decoded, failure
 from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
@@ -419,7 +419,7 @@ class Discovery:
         statuses: dict[str, NodeStatus] = {}
         while (arrival := asking.next(ALONE_S if statuses else None)) is not None:
             url, reply = arrival
-            status = None if isinstance(reply, CtlError) else status_in(reply)  # leaves an application's signals alone
+            status = None if isinstance(reply, CtlError) else decode_status(reply)  # leaves an application's signals alone
             if status is None:
                 continue
             statuses[url] = self._with_schemes_in_use(status)

@@ -28,7 +28,7 @@ def list_path(prefix: bytes, after: bytes | None, consistency: str) -> str:
     return f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
 
 
-def value_in(reply: Reply) -> Value:
+def decode_value(reply: Reply) -> Value:
     """Return the value and the revision in the successful reply to a read."""
     revision = reply.headers.get("etag", "").removeprefix("W/").strip('"') or "0"  # the tag is `"N"` or `W/"N"`
     if not revision.isdecimal():

@@ -131,7 +131,7 @@ def problem_of(reply: Reply) -> models.Problem | None:
         return None
 
 
-def status_in(reply: Reply) -> NodeStatus | None:
+def decode_status(reply: Reply) -> NodeStatus | None:
     """Return the status in a reply, if it has one. Thread-safe."""
     try:
         return msgspec.json.decode(reply.body, type=NodeStatus, strict=False) if reply.status == HTTPStatus.OK else None

@@ -193,16 +193,16 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
 def _why_distrusted(url: str, files: Tls, context: ssl.SSLContext, within_s: float) -> str | None:
     """Return why a handshake that verifies the server fails, or None if it succeeds."""
     try:
-        _handshake(url, files, context, within_s)
+        _fetch_certificate(url, files, context, within_s)
     except NotSentError as error:
         tls_error = explained(error, url, files)
         return tls_error.message if tls_error is not None else str(error)
     return None
 
 
-def _handshake(url: str, files: Tls, context: ssl.SSLContext, within_s: float) -> bytes:
+def _fetch_certificate(url: str, files: Tls, context: ssl.SSLContext, within_s: float) -> bytes:
     load_httpx()
-    return Transport().certificate_of(Attempt("GET", url, tls=context, timeout_s=within_s, is_direct=files.direct))
+    return Transport().fetch_certificate(Attempt("GET", url, tls=context, timeout_s=within_s, is_direct=files.direct))
 
 
 def servers_use_plaintext(urls: Sequence[str]) -> bool:
@@ -240,7 +240,7 @@ def presented(url: str, files: Tls, within_s: float) -> Certificate:
         # With TLS 1.2, a server may end the handshake with a client that has no certificate.
         with contextlib.suppress(OSError):
             context.load_cert_chain(files.cert, files.key, password="")
-    der = _handshake(url, files, context, within_s)
+    der = _fetch_certificate(url, files, context, within_s)
     try:
         return read_certificate(der)
     except ValueError as error:

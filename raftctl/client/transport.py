@@ -175,7 +175,7 @@ class Exchange:
             raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
         self._timeout_s = min(self._initial_s + transfer_s(len(self.received)), self._most_s)
 
-    def prepared(self, trace: Callable[[str, dict[str, Any]], object]) -> httpx.Request:
+    def build_request(self, trace: Callable[[str, dict[str, Any]], object]) -> httpx.Request:
         """Return the request. httpx calls `trace` at each stage, which must lead to the method of that name."""
         import httpx  # noqa: PLC0415
 

@@ -13,9 +13,9 @@ from raftctl.keys.blocks import AsyncBlock, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Update
 from raftctl.keys.retries import Call
+from raftctl.keys.slots import acquire_slot, read_pages
 from raftctl.keys.tasks import AsyncioDriver
-from raftctl.keys.turns import in_turn, pages_in_turn
-from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_list, as_text, check_seconds
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds, collect_operations
 
 
 class AsyncKeys(BaseKeys):
@@ -36,8 +36,8 @@ class AsyncKeys(BaseKeys):
         """Close the idle connections of this event loop. This is optional, and a later call connects again."""
         self._store.driver.disconnect()
 
-    def _in_turn(self, timeout_s: float | None) -> AbstractAsyncContextManager[Call]:
-        return in_turn(self._store.driver, self._call(timeout_s))
+    def _acquire_slot(self, timeout_s: float | None) -> AbstractAsyncContextManager[Call]:
+        return acquire_slot(self._store.driver, self._call(timeout_s))
 
     async def get(self, key: str | bytes, *, timeout_s: float | None = None) -> Item | None:
         """Return a key with its value and revision, or None if there is no such key. The read is linearizable.
@@ -48,7 +48,7 @@ class AsyncKeys(BaseKeys):
         """
         stored_key = as_bytes(key)
         with public_errors(is_read=True):
-            async with self._in_turn(timeout_s) as call:
+            async with self._acquire_slot(timeout_s) as call:
                 found = await self._store.get(stored_key, call)
         return None if found is None else Item(as_text(stored_key), found.value, found.revision)
 
@@ -80,7 +80,7 @@ class AsyncKeys(BaseKeys):
             OutcomeUnknown: The write may have taken effect.
         """
         with public_errors():
-            async with self._in_turn(timeout_s) as call:
+            async with self._acquire_slot(timeout_s) as call:
                 return await self._store.put(
                     as_bytes(key), as_bytes(value, "value"), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
                 )
@@ -98,7 +98,7 @@ class AsyncKeys(BaseKeys):
             OutcomeUnknown: The deletion may have taken effect.
         """
         with public_errors():
-            async with self._in_turn(timeout_s) as call:
+            async with self._acquire_slot(timeout_s) as call:
                 await self._store.delete(as_bytes(key), call, revision=if_revision)
 
     async def batch(self, operations: Iterable[Put | Delete | Check], *, timeout_s: float | None = None) -> int:
@@ -115,9 +115,9 @@ class AsyncKeys(BaseKeys):
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
             OutcomeUnknown: The batch may have taken effect.
         """
-        operations = as_list(operations)
+        operations = collect_operations(operations)
         with public_errors():
-            async with self._in_turn(timeout_s) as call:
+            async with self._acquire_slot(timeout_s) as call:
                 return await self._store.batch(operations, call)
 
     def follow(self, prefix: str | bytes, *, outage_s: float = math.inf) -> AsyncIterator[Update]:
@@ -164,6 +164,6 @@ class AsyncKeys(BaseKeys):
             timeout_s: Replaces the client's timeout, which applies to each page.
         """
         with public_errors(is_read=True):
-            async for page in pages_in_turn(self._store, as_bytes(prefix, "prefix"), self._call(timeout_s)):
+            async for page in read_pages(self._store, as_bytes(prefix, "prefix"), self._call(timeout_s)):
                 for key, value, revision in page.rows:
                     yield Item(as_text(key), value, revision)

@@ -35,7 +35,7 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
     lost = _lost_locks.setdefault(task, set())
 
     async def interrupt_at_loss() -> None:
-        """Other code may swallow a cancellation, as `wait_for` does on Python 3.11. So repeat it until the work ends."""
+        """Cancel the block until its work ends. Other code may swallow one cancellation, as `wait_for` does on 3.11."""
         nonlocal cancellations
         await lock.wait_lost()
         if not lost:
@@ -43,7 +43,7 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
             cancellations += 1
         lost.add(lock)
         _update_running(running)  # before the cancellation takes effect
-        await asyncio.sleep(_clean_up_s(lock))
+        await asyncio.sleep(_compute_grace_s(lock))
         if _update_running(running):
             logger.warning("the lock %s was lost, but its block is still running; cancelling it until it ends", lock.name)
         while _update_running(running):
@@ -69,7 +69,7 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
                 task.uncancel()
 
 
-def _clean_up_s(lock: KeyLock) -> float:
+def _compute_grace_s(lock: KeyLock) -> float:
     """Return the time for `finally` clauses: a fifth of the ttl, as under `raftctl lock`, or less if the news is late."""
     late_s = max(now() - lock.overdue_at, 0.0)
     return max(lock.ttl_s / 5 - late_s, lock.ttl_s / 20)

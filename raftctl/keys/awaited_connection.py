@@ -33,7 +33,7 @@ class AwaitedConnection:
 
         self._stream.exchange = exchange
         with exchange.translating():
-            request = exchange.prepared(trace)
+            request = exchange.build_request(trace)
             async with contextlib.aclosing(await self._pool.handle_async_request(request)) as response:
                 check_coding(response)
                 async for piece in response.aiter_raw():

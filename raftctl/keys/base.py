@@ -55,11 +55,13 @@ class BaseKeys:
         if token is not None and token_file is not None:
             raise ConfigError("pass either token or token_file")
         has_token = token is not None or token_file is not None
-        urls = _urls(endpoints, has_secret=has_token and not insecure_allow_plaintext)
+        urls = _parse_endpoints(endpoints, has_secret=has_token and not insecure_allow_plaintext)
         with public_errors():
             token = None if token is None else one_token(token, "token")
-        files = Tls(_absolute(ca_file, "ca_file"), _absolute(cert_file, "cert_file"), _absolute(key_file, "key_file"))
-        self._set_up(urls, Access.of(files, token, _absolute(token_file, "token_file")), timeout_s)
+        files = Tls(
+            _make_absolute(ca_file, "ca_file"), _make_absolute(cert_file, "cert_file"), _make_absolute(key_file, "key_file")
+        )
+        self._set_up(urls, Access.of(files, token, _make_absolute(token_file, "token_file")), timeout_s)
 
     @classmethod
     def from_access_file(cls, path: str | Path, *, timeout_s: float = 10) -> Self:
@@ -77,7 +79,7 @@ class BaseKeys:
         with public_errors():
             found = read_access(file)
             _require_raft(found.engine)
-            urls = _urls(found.endpoints, has_secret=False)
+            urls = _parse_endpoints(found.endpoints, has_secret=False)
             access.token.last()
             if found.cacert or found.cert or any(url.startswith("https:") for url in urls):
                 urls = [f"https:{url.partition(':')[2]}" for url in urls]  # as for an imported context
@@ -102,9 +104,9 @@ class BaseKeys:
         settings = Settings(Flags(context=name))
         with public_errors():
             _require_raft(settings.engine)
-            files = Tls(_absolute(settings.cacert), _absolute(settings.cert), _absolute(settings.key))
-            access = Access.of(files, settings.token, _absolute(settings.token_file_in_use))
-            identity = ClusterIdentity.of_context(settings)
+            files = Tls(_make_absolute(settings.cacert), _make_absolute(settings.cert), _make_absolute(settings.key))
+            access = Access.of(files, settings.token, _make_absolute(settings.token_file_in_use))
+            identity = ClusterIdentity.from_settings(settings)
             urls = settings.endpoints
         learn = partial(_learn_cluster, urls, access, files, identity) if identity.must_be_learned(len(urls)) else None
         return cls.__new__(cls)._set_up(urls, access, timeout_s, identity, learn)  # noqa: SLF001
@@ -149,7 +151,7 @@ def _checked(timeout_s: float) -> float:
     return timeout_s
 
 
-def _urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[str]:
+def _parse_endpoints(endpoints: str | Sequence[str], *, has_secret: bool) -> list[str]:
     try:
         return endpoint_urls(endpoints, has_secret=has_secret)
     except ValueError as error:
@@ -158,7 +160,7 @@ def _urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[str]:
         raise TypeError("endpoints must be a str, or a list of str") from None
 
 
-def _absolute(path: str | Path | None, name: str = "path") -> Path | None:
+def _make_absolute(path: str | Path | None, name: str = "path") -> Path | None:
     """Return a path that stays valid if the program changes its directory. `name` is that of the argument."""
     if not isinstance(path, str | os.PathLike | None):
         raise TypeError(f"{name} must be a str or a Path, not {type(path).__name__}")

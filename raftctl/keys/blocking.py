@@ -13,9 +13,9 @@ from raftctl.keys.blocks import AsyncBlock, Lock, locked, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Updates
 from raftctl.keys.retries import Call
+from raftctl.keys.slots import acquire_slot, read_pages
 from raftctl.keys.threads import ThreadDriver, entered, iterate, run
-from raftctl.keys.turns import in_turn, pages_in_turn
-from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_list, as_text, check_seconds
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds, collect_operations
 
 
 class Keys(BaseKeys):
@@ -51,8 +51,8 @@ class Keys(BaseKeys):
         """Close the idle connections. This is optional, and a later call connects again."""
         self._store.driver.disconnect()
 
-    def _in_turn(self, timeout_s: float | None) -> AbstractContextManager[Call]:
-        return entered(in_turn(self._store.driver, self._call(timeout_s)))
+    def _acquire_slot(self, timeout_s: float | None) -> AbstractContextManager[Call]:
+        return entered(acquire_slot(self._store.driver, self._call(timeout_s)))
 
     def get(self, key: str | bytes, *, timeout_s: float | None = None) -> Item | None:
         """Return a key with its value and revision, or None if there is no such key. The read is linearizable.
@@ -62,7 +62,7 @@ class Keys(BaseKeys):
             timeout_s: Replaces the client's timeout.
         """
         stored_key = as_bytes(key)
-        with public_errors(is_read=True), self._in_turn(timeout_s) as call:
+        with public_errors(is_read=True), self._acquire_slot(timeout_s) as call:
             found = run(self._store.get(stored_key, call))
         return None if found is None else Item(as_text(stored_key), found.value, found.revision)
 
@@ -93,7 +93,7 @@ class Keys(BaseKeys):
             PreconditionFailed: The condition does not hold, and nothing was written.
             OutcomeUnknown: The write may have taken effect.
         """
-        with public_errors(), self._in_turn(timeout_s) as call:
+        with public_errors(), self._acquire_slot(timeout_s) as call:
             return run(
                 self._store.put(
                     as_bytes(key), as_bytes(value, "value"), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
@@ -112,7 +112,7 @@ class Keys(BaseKeys):
             PreconditionFailed: The condition does not hold, and nothing was deleted.
             OutcomeUnknown: The deletion may have taken effect.
         """
-        with public_errors(), self._in_turn(timeout_s) as call:
+        with public_errors(), self._acquire_slot(timeout_s) as call:
             run(self._store.delete(as_bytes(key), call, revision=if_revision))
 
     def batch(self, operations: Iterable[Put | Delete | Check], *, timeout_s: float | None = None) -> int:
@@ -129,8 +129,8 @@ class Keys(BaseKeys):
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
             OutcomeUnknown: The batch may have taken effect.
         """
-        operations = as_list(operations)
-        with public_errors(), self._in_turn(timeout_s) as call:
+        operations = collect_operations(operations)
+        with public_errors(), self._acquire_slot(timeout_s) as call:
             return run(self._store.batch(operations, call))
 
     def follow(self, prefix: str | bytes, *, outage_s: float = math.inf) -> Updates:
@@ -190,6 +190,6 @@ class Keys(BaseKeys):
             timeout_s: Replaces the client's timeout, which applies to each page.
         """
         with public_errors(is_read=True):
-            for page in iterate(pages_in_turn(self._store, as_bytes(prefix, "prefix"), self._call(timeout_s))):
+            for page in iterate(read_pages(self._store, as_bytes(prefix, "prefix"), self._call(timeout_s))):
                 for key, value, revision in page.rows:
                     yield Item(as_text(key), value, revision)

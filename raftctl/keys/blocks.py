@@ -167,7 +167,7 @@ async def _release(lease: Lease, driver: Driver) -> None:
     lease.stop()
     ended = driver.event()
     finish = partial(_try_release, lease, ended)
-    if (overdue_at := _first_overdue_at(lease)) < math.inf:
+    if (overdue_at := _find_earliest_overdue_time(lease)) < math.inf:
         work = finish()
         try:
             driver.spawn(work, f"release-{lease.name}")
@@ -181,7 +181,7 @@ async def _release(lease: Lease, driver: Driver) -> None:
         raise
 
 
-def _first_overdue_at(lease: Lease) -> float:
+def _find_earliest_overdue_time(lease: Lease) -> float:
     """Return the earliest time at which a lock is overdue. Losses from before the lease began do not count."""
     locks = _locks.get()
     present = now()
@@ -194,7 +194,7 @@ async def _wait_for_release(driver: Driver, ended: Event, until: float) -> None:
 
 
 async def _try_release(lease: Lease, ended: Event) -> None:
-    """A failure is only logged, because the key expires anyway."""
+    """Release the key. A failure is only logged, because the key expires anyway."""
     try:
         await lease.release()
     except CtlError as error:

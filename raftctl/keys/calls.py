@@ -28,7 +28,7 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import is_plain, missing_reply, traced
 from raftctl.client.http_types import NO_TLS_FILES, Reply
 from raftctl.client.key_protocol import duration, escaped
-from raftctl.client.replies import code_of, failure, require_endpoint, require_explanation, status_in
+from raftctl.client.replies import code_of, decode_status, failure, require_endpoint, require_explanation
 from raftctl.client.tls import explained
 from raftctl.client.transport import Attempt, NoReplyError, NotSentError
 from raftctl.cluster.models import NodeStatus
@@ -121,7 +121,7 @@ class Caller:
                 if not call.errors:
                     message = f"{call.endpoint} has answered too slowly to send the request in time"
                     call.errors[call.endpoint] = CtlError("unreachable", message)
-                raise retries.at_deadline(self.endpoints.round_of(call), self.timeout_option) from None
+                raise retries.build_timeout_error(self.endpoints.select_round(call), self.timeout_option) from None
             except CtlError as error:
                 if error.code == "precondition_failed" or isinstance(error, ForgottenError):
                     raise
@@ -135,7 +135,7 @@ class Caller:
             self.learn_identity = None if self.endpoints.have_worked else learn
             await self._learn_or_wait(learn, retries)
         if (division := or_error(self.identity.check_is_one)) is not None:
-            raise retries.final(division)
+            raise retries.build_final_error(division)
 
     async def _learn_or_wait(self, learn: Callable[[Deadline], None], retries: Retries) -> None:
         """Let only one call of a burst ask. The others poll, because no lock suits threads, loops and forks alike."""
@@ -162,18 +162,18 @@ class Caller:
             if call.once or retries.distrust_count >= BALANCER_TRIES:
                 raise error  # this is a mistake in the settings, and not a renewal in progress
             return
-        has_round_failed = is_worth_repeating(error) and retries.tried.issuperset(self.endpoints.round_of(call))
-        if has_round_failed and not call.once and await self._look_again(call, retries):
+        has_round_failed = is_worth_repeating(error) and retries.tried.issuperset(self.endpoints.select_round(call))
+        if has_round_failed and not call.once and await self._rediscover(call, retries):
             retries.tried.clear()
-        pause_s = retries.pause_s(error, self.endpoints.round_of(call))
+        pause_s = retries.pause_s(error, self.endpoints.select_round(call))
         slack_s = retries.ends_at - driver.now() - retries.last_attempt_s
         if slack_s < _PAUSE_MIN_S or pause_s == math.inf:
-            raise retries.at_deadline(self.endpoints.round_of(call), self.timeout_option) from error
+            raise retries.build_timeout_error(self.endpoints.select_round(call), self.timeout_option) from error
         if call.on_retry is not None:
             call.on_retry(error)
         await driver.sleep(min(pause_s, slack_s))
 
-    async def _look_again(self, call: Call, retries: Retries) -> bool:
+    async def _rediscover(self, call: Call, retries: Retries) -> bool:
         """Return whether a failed round is to be repeated at once, because a successor has replaced the cluster."""
         errors = {url: call.errors[url] for url in retries.tried}
         if call.cluster or self.identity.is_final or all(error.code != "other_cluster" for error in errors.values()):
@@ -181,11 +181,11 @@ class Caller:
         statuses: dict[str, NodeStatus] = {}
         for url in (url for url, error in errors.items() if error.code not in {"unreachable", "reply_lost"}):
             try:
-                reply = await self._exchange(url, Request("GET", _STATUS, _no_result), call, retries)
+                reply = await self._exchange(url, Request("GET", _STATUS, _ignore_reply), call, retries)
             except CtlError as error:
                 call.errors[url] = error  # it is still open whether this node's cluster is the successor
                 continue
-            if (status := status_in(reply)) is not None:
+            if (status := decode_status(reply)) is not None:
                 statuses[url] = status
         before = self.identity.id
         self.identity.learn(statuses, is_sure=self.saves_identity)
@@ -225,7 +225,7 @@ class Caller:
 
         This read needs no quorum, and returns no value. A balancer may answer or block other paths, such as `/livez`.
         """
-        probe = Request("GET", f"/v1/kv/{escaped(key)}?consistency=stale", _no_result, {"if-none-match": "*"})
+        probe = Request("GET", f"/v1/kv/{escaped(key)}?consistency=stale", _ignore_reply, {"if-none-match": "*"})
         reply = await self._send(url, probe, call, retries)
         if reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not code_of(reply):
             raise failure(reply, url)
@@ -238,7 +238,7 @@ class Caller:
 
     async def _exchange(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
         """Return the reply to one request, whatever its status."""
-        method, path = request.method, timed_path(request, retries, self.driver.now())
+        method, path = request.method, add_time_limits(request, retries, self.driver.now())
         tls = None if is_plain(url) else self.access.tls.last()
         attempt = Attempt(
             method,
@@ -284,11 +284,11 @@ class Caller:
             self.endpoints.note_revision(cluster, _applied(reply) or 0, self.driver.now())
 
 
-def _no_result(_reply: Reply, _url: str) -> None:
+def _ignore_reply(_reply: Reply, _url: str) -> None:
     """Stand in for the decoding of a request whose reply is read directly."""
 
 
-def timed_path(request: Request[T], retries: Retries, now: float) -> str:
+def add_time_limits(request: Request[T], retries: Retries, now: float) -> str:
     """Return the path with the node's time limits.
 
     A node holds a write while it knows no leader. Its refusal must arrive in time, or the outcome would be unknown.

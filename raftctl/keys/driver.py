@@ -41,8 +41,8 @@ class Task(Protocol):
         """Cancel the work, and wait until it can send nothing more."""
 
 
-class Turns:
-    """The calls that run, and those that wait. An event stands for each.
+class FairSemaphore:
+    """Grants a limited number of slots, in the order of the requests. An event stands for each request.
 
     A semaphore of `threading` would let a busy thread overtake the waiting ones.
     """
@@ -52,23 +52,24 @@ class Turns:
         self._waiting: OrderedDict[Event, None] = OrderedDict()
         self._lock = threading.RLock()  # a signal handler may make a call
 
-    def join(self, turn: Event) -> None:
-        """Set the event as soon as it is the call's turn."""
+    def request(self, granted: Event) -> None:
+        """Set the event as soon as a slot is free."""
         with self._lock:
-            self._waiting[turn] = None
+            self._waiting[granted] = None
             self._admit()
 
-    def leave(self, turn: Event) -> None:
+    def release(self, granted: Event) -> None:
+        """Free the slot, or withdraw the request for it."""
         with self._lock:
-            self._waiting.pop(turn, None)
-            self._running.discard(turn)
+            self._waiting.pop(granted, None)
+            self._running.discard(granted)
             self._admit()
 
     def _admit(self) -> None:
         while self._waiting and len(self._running) < CALLS_AT_ONCE:
-            turn, _ = self._waiting.popitem(last=False)
-            self._running.add(turn)
-            turn.set()
+            granted, _ = self._waiting.popitem(last=False)
+            self._running.add(granted)
+            granted.set()
 
 
 class Driver(Protocol):
@@ -81,8 +82,8 @@ class Driver(Protocol):
 
     def event(self) -> Event: ...
 
-    async def turns(self, name: str) -> Turns:
-        """Return the queue with this name, for the calls that share connections with the caller."""
+    async def get_semaphore(self, name: str) -> FairSemaphore:
+        """Return the semaphore with this name, for the calls that share connections with the caller."""
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task: ...
 

@@ -23,17 +23,17 @@ class Endpoints:
     @property
     def urls(self) -> list[str]:
         """All URLs, with those last that have failed last."""
-        known, failed = self._known(), self._failed
+        known, failed = self._list_urls(), self._failed
         return [url for url in known if url not in failed] + [url for url in failed if url in known]
 
     @property
     def have_worked(self) -> bool:
         return self.position != Position()
 
-    def _known(self) -> list[str]:
+    def _list_urls(self) -> list[str]:
         return self._given
 
-    def round_of(self, _call: Call) -> list[str]:
+    def select_round(self, _call: Call) -> list[str]:
         """Return the URLs at which a call must have failed before it pauses or gives up."""
         return self.urls
 

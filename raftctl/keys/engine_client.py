@@ -20,12 +20,12 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
-from raftctl.client.key_protocol import condition, duration, escaped, list_path, value_in
+from raftctl.client.key_protocol import condition, decode_value, duration, escaped, list_path
 from raftctl.client.replies import decoded, key_page, require_endpoint, require_success
 from raftctl.cluster.models import Deletion, KeyPage, Value, WriteReply
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, ignoring
-from raftctl.keys.calls import Caller, Request, timed_path
+from raftctl.keys.calls import Caller, Request, add_time_limits
 from raftctl.keys.members import Members
 from raftctl.keys.retries import Call, Retries
 from raftctl.keys.store import Store
@@ -66,25 +66,25 @@ class _CommandCaller(Caller):
         # At a balancer, the request names the leader, and is repeated until it reaches that node.
         leader = self.members.leader
         send = partial(send_to_node, self.http, leader) if leader and url in self.balancers else self.http.send
-        path = timed_path(request, retries, self.driver.now())
+        path = add_time_limits(request, retries, self.driver.now())
         return send(request.method, url + path, body=request.body, headers=headers, within_s=retries.attempt_s)
 
-    async def _look_again(self, call: Call, retries: Retries) -> bool:
+    async def _rediscover(self, call: Call, retries: Retries) -> bool:
         """Also repeat the first round if a URL may only have been slow, or if it may be a balancer that hides the leader.
 
         Raises:
             CtlError: The nodes refuse for a reason that no election or restart ends. Only applications wait for a repair.
         """
-        if await super()._look_again(call, retries):
+        if await super()._rediscover(call, retries):
             return True
         errors = {url: call.errors[url] for url in retries.tried}
-        refusing = {url for url, error in errors.items() if error.status}.difference(self.members.homes.values())
+        refusing = {url for url, error in errors.items() if error.status}.difference(self.members.member_urls.values())
         may_be_balancer = bool(refusing) and (call.needs_leader or len(self.members.urls) > 1)
         if may_be_balancer:
             self.poll()
         may_be_slow = self.http.has_longer_timeout and any(map(self.members.silent.get, errors))
-        if not retries.has_looked_again and (may_be_balancer or may_be_slow):
-            retries.has_looked_again = True
+        if not retries.has_rediscovered and (may_be_balancer or may_be_slow):
+            retries.has_rediscovered = True
             return True
         retries.raise_if_nodes_refuse()
         return False
@@ -121,7 +121,7 @@ class EngineClient(HttpClusterClient):
         self._members.note_poll(observed)
         return observed
 
-    def long_running_store(self, timeout_s: float) -> Store:
+    def open_long_running_store(self, timeout_s: float) -> Store:
         """Return a client that threads may share, whose requests can be cancelled, and whose writes are forwarded."""
         http = self._http
         self._members.is_long_running = True
@@ -159,11 +159,11 @@ class EngineClient(HttpClusterClient):
         return run(self.caller.ask(request, call))
 
     def _read(self, path: str, call: Call | None) -> Reply:
-        def checked(reply: Reply, url: str) -> Reply:
+        def check_reply(reply: Reply, url: str) -> Reply:
             require_success(reply, url)
             return require_endpoint(reply, "GET", url, path)
 
-        return self._ask(Request("GET", path, checked), call)
+        return self._ask(Request("GET", path, check_reply), call)
 
     def kv_put(
         self,
@@ -178,11 +178,11 @@ class EngineClient(HttpClusterClient):
     ) -> WriteReply:
         path = f"/v1/kv/{escaped(key)}" + ("" if ttl_s is None else f"?ttl={duration(ttl_s)}")
         headers = {"content-type": "application/octet-stream"} | condition(revision, create=create)
-        return self._ask(Request("PUT", path, _written, headers, value, is_write=True, key=key), call, request_id)
+        return self._ask(Request("PUT", path, _decode_write, headers, value, is_write=True, key=key), call, request_id)
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str = "", call: Call | None = None) -> WriteReply:
         headers = condition(revision, create=False)
-        request = Request("DELETE", f"/v1/kv/{escaped(key)}", _written, headers, is_write=True, key=key)
+        request = Request("DELETE", f"/v1/kv/{escaped(key)}", _decode_write, headers, is_write=True, key=key)
         return self._ask(request, call, request_id)
 
     def kv_write_all(self, operations: Sequence[Mapping[str, object]], call: Call, *, key: bytes) -> WriteReply:
@@ -193,7 +193,7 @@ class EngineClient(HttpClusterClient):
         """
         headers = {"content-type": "application/json"}
         body = msgspec.json.encode({"ops": operations})
-        return self._ask(Request("POST", "/v1/kv", _written, headers, body, is_write=True, key=key), call)
+        return self._ask(Request("POST", "/v1/kv", _decode_write, headers, body, is_write=True, key=key), call)
 
     def kv_delete_prefix(self, prefix: bytes, call: Call, *, after: bytes, upto_revision: int) -> Deletion:
         """Let the leader delete the next keys with a prefix, unless their revision is higher than `upto_revision`."""
@@ -201,7 +201,7 @@ class EngineClient(HttpClusterClient):
         return self._ask(Request("DELETE", f"/v1/kv?{query}", lambda reply, url: decoded(reply, Deletion, url)), call)
 
     def kv_get(self, key: bytes, *, consistency: str, call: Call | None = None) -> Value:
-        return value_in(self._read(f"/v1/kv/{escaped(key)}?consistency={consistency}", call))
+        return decode_value(self._read(f"/v1/kv/{escaped(key)}?consistency={consistency}", call))
 
     def kv_list(
         self, prefix: bytes, call: Call, *, after: bytes | None, limit: int, consistency: str, content: str
@@ -255,5 +255,5 @@ class EngineClient(HttpClusterClient):
         return None
 
 
-def _written(reply: Reply, url: str) -> WriteReply:
+def _decode_write(reply: Reply, url: str) -> WriteReply:
     return decoded(reply, WriteReply, url)

@@ -20,8 +20,8 @@ from raftctl.client.transport import no_answer
 from raftctl.errors import CtlError
 from raftctl.keys.driver import Event, Task
 from raftctl.keys.retries import Call
+from raftctl.keys.slots import acquire_slot
 from raftctl.keys.store import Store
-from raftctl.keys.turns import in_turn
 from raftctl.keys.values import as_text
 from raftctl.text import printable
 
@@ -93,12 +93,12 @@ class Lease:
         """Whether this is a copy in a forked child, which has no claim to the key."""
         return os.getpid() != self._pid
 
-    async def _write(self, timeout_s: float, *, takes_turn: bool = False) -> Call:
+    async def _write(self, timeout_s: float, *, needs_slot: bool = False) -> Call:
         """Write the key, or repeat the write that has no verdict. `revision` stays None if another holder has the key."""
         call = self._writing = self._writing or Call(timeout_s, names_timeout=False)
         call.timeout_s = timeout_s
         try:
-            async with in_turn(self._driver, call) if takes_turn else nullcontext():
+            async with acquire_slot(self._driver, call) if needs_slot else nullcontext():
                 self.revision = await self._store.put(
                     self._key, self._value, call, create=self._is_exclusive, ttl_s=self.ttl_s
                 )
@@ -207,7 +207,7 @@ class Lease:
                 await self._write(RELEASE_WITHIN_S)
             if self.revision is not None:
                 self._deleting.cluster = self._cluster
-                async with in_turn(self._driver, self._deleting, "releases"):
+                async with acquire_slot(self._driver, self._deleting, "releases"):
                     await self._store.delete(self._key, self._deleting, revision=self.revision)
         except CtlError as error:
             outcome = False if error.code == "precondition_failed" else error

@@ -135,7 +135,7 @@ class KeyLock(Lease):
             if self.revision is not None:
                 await self._let_go(gives_up_at)
             cluster_before = self._cluster
-            creation = await self._write(self._time_until(gives_up_at), takes_turn=True)
+            creation = await self._write(self._time_until(gives_up_at), needs_slot=True)
             if self.revision is None:
                 return False
             # A duplicate may have come back with a backup, and the old cluster may have given higher tokens since.

@@ -18,7 +18,7 @@ from raftctl.client import parallel, transport
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
-from raftctl.client.replies import status_in
+from raftctl.client.replies import decode_status
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, or_error
@@ -56,31 +56,35 @@ class Members(Endpoints):
         self.is_long_running = False
 
     @property
-    def homes(self) -> dict[int, str]:
+    def member_urls(self) -> dict[int, str]:
         """The members' own URLs."""
         newest = self._newest.get(self._identity.id)
         nodes = {} if newest is None else newest.membership.nodes
         urls = {node: address.management.rstrip("/") for node, address in nodes.items()}
         return {node: self._http.with_scheme_in_use(url) for node, url in urls.items() if url}
 
-    def _known(self) -> list[str]:
-        """Leave out removed nodes, which would hold each poll and each forwarded write. A stale read may be meant for one."""
-        homes = self.homes
-        urls = [*self._given, *homes.values()]
-        if self.is_long_running and homes:
-            removed = {url for url, node in self._advertised_by.copy().items() if node not in homes}
-            urls = [url for url in urls if url not in removed or url in homes.values()]
+    def _list_urls(self) -> list[str]:
+        """Return the endpoints and the members.
+
+        A long-running command leaves out removed nodes, which would hold each poll and each forwarded write. Other commands
+        keep them, because a stale read may be meant for one.
+        """
+        member_urls = self.member_urls
+        urls = [*self._given, *member_urls.values()]
+        if self.is_long_running and member_urls:
+            removed = {url for url, node in self._advertised_by.copy().items() if node not in member_urls}
+            urls = [url for url in urls if url not in removed or url in member_urls.values()]
         return list(dict.fromkeys(urls))
 
-    def _leader_for(self, call: Call) -> str | None:
-        return self._reached_at.get(self.leader, self.homes.get(self.leader)) if call.needs_leader else None
+    def _find_leader_url(self, call: Call) -> str | None:
+        return self._reached_at.get(self.leader, self.member_urls.get(self.leader)) if call.needs_leader else None
 
-    def round_of(self, call: Call) -> list[str]:
-        """Leave out the silent URLs while there is another one. Behind a balancer, the members may never answer."""
+    def select_round(self, call: Call) -> list[str]:
+        """Return the URLs that answer, or all if none does. Behind a balancer, the members may never answer."""
         urls = self.urls
         if all(url in self.silent for url in urls):
             return urls
-        return [url for url in urls if url not in self.silent or url == self._leader_for(call)]
+        return [url for url in urls if url not in self.silent or url == self._find_leader_url(call)]
 
     def choose(self, call: Call, retries: Retries) -> str:
         """Return the best URL that answers. Silent URLs are probed too, and a late answer counts for the next attempt.
@@ -95,7 +99,7 @@ class Members(Endpoints):
                 self._probe_only_endpoint(call, retries)
         with contextlib.suppress(RuntimeError):  # no thread can be started, as at a limit on tasks
             self._probe_until_one_answers(call, retries)
-        ranked = self._untried(call, retries)
+        ranked = self._rank_untried(call, retries)
         best = min(ranked, key=lambda url: url not in self._probed_at)
         for overtaken in ranked[: ranked.index(best)]:
             self.move_to_end(overtaken)
@@ -110,15 +114,15 @@ class Members(Endpoints):
                 raise error
         retries.ends_at += self._now() - begun
 
-    def _untried(self, call: Call, retries: Retries) -> list[str]:
+    def _rank_untried(self, call: Call, retries: Retries) -> list[str]:
         untried = [url for url in self.urls if url not in retries.tried] or self.urls
-        return sorted(untried, key=lambda url: url != self._leader_for(call))
+        return sorted(untried, key=lambda url: url != self._find_leader_url(call))
 
     def _probe_until_one_answers(self, call: Call, retries: Retries) -> None:
         """Return when the best URL has answered, or shortly after another one has."""
         probes = parallel.ParallelCalls(partial(self._probe, most_s=retries.ends_at - self._now()))
         asked: set[str] = set()
-        while (untried := self._untried(call, retries))[0] not in self._probed_at:
+        while (untried := self._rank_untried(call, retries))[0] not in self._probed_at:
             call.endpoint = untried[0]
             unknown = [url for url in untried if url not in self._probed_at]
             probes.add([url for url in unknown if url not in asked])
@@ -129,7 +133,7 @@ class Members(Endpoints):
             call.endpoint, error = arrival
             if error is not None:
                 self.move_to_end(call.endpoint)
-                if retries.tried.union([call.endpoint]).issuperset(self.round_of(call)):
+                if retries.tried.union([call.endpoint]).issuperset(self.select_round(call)):
                     raise error
                 retries.note(call.endpoint, error, self._now())
 
@@ -145,7 +149,7 @@ class Members(Endpoints):
         if isinstance(reply, CtlError):
             self.note_silence(url)
             return reply
-        return self.note_answer(url, status_in(reply))
+        return self.note_answer(url, decode_status(reply))
 
     def note_poll(self, observed: Observation) -> None:
         """Take a poll of all nodes for a probe of each."""
@@ -182,9 +186,9 @@ class Members(Endpoints):
         if status.term >= newest.term and (status.leader or url == self._reached_at.get(self.leader)):
             self.leader = status.leader or 0  # a request that names a dead leader never passes a balancer
         if status.membership.order >= newest.membership.order:
-            before = set(self.homes.values())
+            before = set(self.member_urls.values())
             self._newest[self._identity.id] = status
-            for removed in before.difference(self.homes.values()):
+            for removed in before.difference(self.member_urls.values()):
                 self.move_to_end(removed)  # an endpoint may stay
 
     def note_reply(self, url: str, reply: Reply) -> None:

@@ -27,7 +27,7 @@ class Registration(Lease):
             CtlError: The write was not confirmed within the client's timeout.
         """
         sent_at = lease.now()
-        await self._write(self._store.timeout_s, takes_turn=True)
+        await self._write(self._store.timeout_s, needs_slot=True)
         self.renewed_at = sent_at
         self._spawn(self._keep(), "register")
 

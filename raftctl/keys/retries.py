@@ -116,7 +116,7 @@ class Retries:
         self.ends_at = now + wait_s + min(call.timeout_s or math.inf, call.left_s)
         self.tried: set[str] = set()
         self.unknown_outcome: CtlError | None = None
-        self.has_looked_again = False
+        self.has_rediscovered = False
         self.distrust_count = 0
         self.network_s = 0.0
         """The time that is kept for a request and its reply to travel, judging by the latest refusal."""
@@ -172,7 +172,7 @@ class Retries:
         answers = [error for url, error in self._call.errors.items() if url in self.tried and not _is_silence(error)]
         may_pass = any(error.meaning.try_again or error.code in _OF_BALANCERS for error in answers)
         if answers and not may_pass and self.unknown_outcome in {None, *answers}:  # no refusal settles an earlier attempt
-            raise self.final(answers[0])
+            raise self.build_final_error(answers[0])
 
     def pause_s(self, error: CtlError, urls: Sequence[str]) -> float:
         """Return how long to wait before the next attempt, which is infinite if there is no time for one.
@@ -182,16 +182,16 @@ class Retries:
         """
         insists = (self._call.persists or self.unknown_outcome is not None) and not error.meaning.is_lasting
         if self._call.once or not (is_worth_repeating(error) or insists):
-            raise self.final(error)
+            raise self.build_final_error(error)
         if not self.tried.issuperset(urls):
             return 0.0
         self.tried.clear()
-        if lasting := self._lasting_error([self._call.errors[url] for url in urls]):
-            raise self.final(lasting)
+        if lasting := self._find_lasting_error([self._call.errors[url] for url in urls]):
+            raise self.build_final_error(lasting)
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _PAUSE_MAX_S)
         return pause_s * _jitter.uniform(0.5, 1.0) if self._call.timeout_s else math.inf
 
-    def _lasting_error(self, errors: Sequence[CtlError]) -> CtlError | None:
+    def _find_lasting_error(self, errors: Sequence[CtlError]) -> CtlError | None:
         """Return the error that ends the call after a round with these errors, if there is one."""
         gaps = [error for error in errors if error.meaning.has(Trait.GAP)]
         if not gaps:
@@ -209,26 +209,26 @@ class Retries:
     def _is_hopeless(self, error: CtlError) -> bool:
         return error.meaning.is_lasting or (is_other_server(error) and not self._call.persists)
 
-    def final(self, error: CtlError) -> CtlError:
+    def build_final_error(self, error: CtlError) -> CtlError:
         """Return the error of a call that ends with `error` before its time is over."""
-        return error if self.unknown_outcome in {None, error} else _deadline_error(error, self.unknown_outcome, 0.0, "")
+        return error if self.unknown_outcome in {None, error} else _combine_errors(error, self.unknown_outcome, 0.0, "")
 
-    def at_deadline(self, urls: Sequence[str], option: str) -> CtlError:
+    def build_timeout_error(self, urls: Sequence[str], option: str) -> CtlError:
         """Return the error of a call whose time is over. `option` names the setting of that time."""
         errors = list(self._call.errors.values())
-        telling = max(errors, key=_weight)
+        telling = max(errors, key=_rank_error)
         if self.unknown_outcome is not None and telling.code == self.unknown_outcome.code:
             telling = self.unknown_outcome  # one such message is enough
         elif telling.code == "unreachable" and self._call.errors.keys() < set(urls):  # the others may be healthy
             telling.add_hint(f"to try all nodes, use a longer {option}" if self._call.names_timeout else "")
         elif len(errors) > 1 and telling.code == "unreachable" and all(map(_is_silence, errors)):
             telling = no_node_answers([(error.message, error.hint) for error in errors], Command("status"))
-        return _deadline_error(
+        return _combine_errors(
             telling, self.unknown_outcome, self._call.timeout_s if self._call.names_timeout else 0.0, option
         )
 
 
-def _deadline_error(last_error: CtlError, unknown_outcome: CtlError | None, tried_for_s: float, option: str) -> CtlError:
+def _combine_errors(last_error: CtlError, unknown_outcome: CtlError | None, tried_for_s: float, option: str) -> CtlError:
     """Return the error at the deadline. An unknown outcome decides its code, because that attempt may have taken effect."""
     decisive = unknown_outcome or last_error
     message = decisive.message
@@ -245,7 +245,7 @@ def _is_silence(error: CtlError) -> bool:
     return error.code in {"unreachable", "other_cluster"} and not isinstance(error, NoTimeLeftError)
 
 
-def _weight(error: CtlError) -> tuple[bool, ...]:
+def _rank_error(error: CtlError) -> tuple[bool, ...]:
     """Rank an error by how much it tells. One about the whole cluster says more than that of a stopped node.
 
     A follower that names the leader says less than the leader's own failure.

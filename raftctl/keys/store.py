@@ -16,7 +16,7 @@ import msgspec
 
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S
 from raftctl.client.http_types import Reply
-from raftctl.client.key_protocol import condition, duration, escaped, list_path, value_in
+from raftctl.client.key_protocol import condition, decode_value, duration, escaped, list_path
 from raftctl.client.replies import code_of, key_page, not_an_endpoint, require_endpoint, require_success
 from raftctl.cluster.models import ChangeList, KeyPage, Value, WriteReply
 from raftctl.errors import CtlError, usage
@@ -192,7 +192,7 @@ def _value(reply: Reply, url: str) -> Value | None:
     if reply.status == HTTPStatus.NOT_FOUND and code_of(reply) == "key_not_found":
         return None
     require_success(reply, url)
-    return value_in(require_endpoint(reply, "GET", url, "/v1/kv/"))
+    return decode_value(require_endpoint(reply, "GET", url, "/v1/kv/"))
 
 
 def _page(reply: Reply, url: str) -> KeyPage:

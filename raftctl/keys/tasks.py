@@ -16,7 +16,7 @@ from raftctl.client.connections import IdleConnections
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt, Exchange
 from raftctl.keys.awaited_connection import AwaitedConnection
-from raftctl.keys.driver import Event, Task, Turns
+from raftctl.keys.driver import Event, FairSemaphore, Task
 
 T = TypeVar("T")
 
@@ -47,10 +47,10 @@ class _Task(NamedTuple):
         await asyncio.wait([self.task])
 
 
-class _OfLoop(NamedTuple):
+class _LoopState(NamedTuple):
     idle: IdleConnections[AwaitedConnection]
     keeper: object
-    turns: dict[str, Turns]
+    semaphores: dict[str, FairSemaphore]
 
 
 async def _kept_connections() -> AsyncGenerator[IdleConnections[AwaitedConnection], None]:
@@ -66,7 +66,7 @@ class AsyncioDriver:
     """The `Driver` for asyncio. Each event loop of each process has its own connections."""
 
     def __init__(self) -> None:
-        self._loops: PerProcess[dict[asyncio.AbstractEventLoop, _OfLoop]] = PerProcess(dict)
+        self._loops: PerProcess[dict[asyncio.AbstractEventLoop, _LoopState]] = PerProcess(dict)
 
     def now(self) -> float:
         return time.monotonic()
@@ -77,8 +77,8 @@ class AsyncioDriver:
     def event(self) -> Event:
         return _Event()
 
-    async def turns(self, name: str) -> Turns:
-        return (await self._of_loop()).turns[name]
+    async def get_semaphore(self, name: str) -> FairSemaphore:
+        return (await self._get_loop_state()).semaphores[name]
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(asyncio.create_task(work, name=name))
@@ -96,7 +96,7 @@ class AsyncioDriver:
 
     async def send(self, attempt: Attempt) -> Reply:
         exchange = Exchange(attempt)
-        idle = (await self._of_loop()).idle
+        idle = (await self._get_loop_state()).idle
         connection = idle.take(exchange.route) or AwaitedConnection(exchange.route)
         try:
             reply = await connection.send(exchange)
@@ -106,7 +106,7 @@ class AsyncioDriver:
         idle.keep(exchange.route, connection)
         return reply
 
-    async def _of_loop(self) -> _OfLoop:
+    async def _get_loop_state(self) -> _LoopState:
         loops = self._loops.get()
         loop = asyncio.get_running_loop()
         if loop not in loops:
@@ -114,9 +114,9 @@ class AsyncioDriver:
                 if other.is_closed():
                     loops.pop(other, None)
             keeper = _kept_connections()
-            loops[loop] = _OfLoop(await anext(keeper), keeper, defaultdict(Turns))
+            loops[loop] = _LoopState(await anext(keeper), keeper, defaultdict(FairSemaphore))
         return loops[loop]
 
     def disconnect(self, endpoint: str | None = None) -> None:
-        if of_loop := self._loops.get().get(asyncio.get_running_loop()):
-            of_loop.idle.close(endpoint)
+        if state := self._loops.get().get(asyncio.get_running_loop()):
+            state.idle.close(endpoint)

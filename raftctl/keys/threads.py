@@ -17,7 +17,7 @@ from raft_engine.common.system.forks import PerProcess
 from raftctl.client.connections import Transport
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt
-from raftctl.keys.driver import Event, Task, Turns
+from raftctl.keys.driver import Event, FairSemaphore, Task
 
 T = TypeVar("T")
 
@@ -150,7 +150,7 @@ class ThreadDriver:
 
     def __init__(self, transport: Transport | None = None) -> None:
         self._transport = transport or Transport()
-        self._turns = PerProcess(dict[str, Turns])
+        self._semaphores = PerProcess(dict[str, FairSemaphore])
 
     def now(self) -> float:
         return time.monotonic()
@@ -164,8 +164,8 @@ class ThreadDriver:
     def event(self) -> Event:
         return _Event()
 
-    async def turns(self, name: str) -> Turns:
-        return self._turns.get().setdefault(name, Turns())
+    async def get_semaphore(self, name: str) -> FairSemaphore:
+        return self._semaphores.get().setdefault(name, FairSemaphore())
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(work, name)

@@ -68,8 +68,8 @@ def as_bytes(given: str | bytes, name: str = "key") -> bytes:
     raise TypeError(f"{name} must be str or bytes, not {type(given).__name__}")
 
 
-def as_list(operations: Iterable[Put | Delete | Check]) -> list[Put | Delete | Check]:
-    """Return the operations of a batch. Call this before the batch takes its turn, because a generator may make calls."""
+def collect_operations(operations: Iterable[Put | Delete | Check]) -> list[Put | Delete | Check]:
+    """Return the operations of a batch. Call this before the batch takes a slot, because a generator may make calls."""
     if isinstance(operations, Put | Delete | Check):
         raise TypeError(f"operations must be a list, not {type(operations).__name__}")
     return list(operations)

@@ -50,7 +50,10 @@ def is_input_of_another_job(output: Output) -> bool:
 
 
 def _is_job_of_shell(process: Process, parent: Process) -> bool:
-    """An interactive shell ignores the signals that would suspend it. It restores them for a job, but not for `$(…)`."""
+    """Return whether the parent is an interactive shell that has started the process as a job.
+
+    Such a shell ignores the signals that would suspend it. It restores them for a job, but not for `$(…)`.
+    """
     return (
         parent.name != b"timeout"  # it does the same with SIGTTOU
         and parent.ignored_signals & _IGNORED_BY_SHELL == _IGNORED_BY_SHELL

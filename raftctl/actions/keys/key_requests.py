@@ -33,10 +33,10 @@ def new_call(session: Session) -> Call:
     return call
 
 
-def store_of(session: Session) -> Store:
+def open_store(session: Session) -> Store:
     """Return the client for a command that may run for months. From now on, `--timeout` applies to each call."""
     session.deadline.lift()
-    return session.engine.long_running_store(session.timeout_s)
+    return session.engine.open_long_running_store(session.timeout_s)
 
 
 def pages(

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import groupby
 
-from raftctl.actions.keys.key_requests import store_of
+from raftctl.actions.keys.key_requests import open_store
 from raftctl.advice import Advice, Command
 from raftctl.client.tls import DistrustError
 from raftctl.cluster.models import KeyChange
@@ -28,7 +28,7 @@ class KeyWatch:
     """
 
     def __init__(self, session: Session, start: bytes, *, is_prefix: bool, for_s: float = math.inf) -> None:
-        self._store = store = store_of(session)
+        self._store = store = open_store(session)
         self._cursor = Cursor(store, start, self._new_call, is_prefix=is_prefix, cluster=store.cluster)
         self._last_call = store.call()
         self._ends_at = store.driver.now() + for_s

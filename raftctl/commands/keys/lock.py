@@ -11,7 +11,7 @@ from typing import Annotated, Final
 from raft_engine.common.ttl_keys import TTL_MAX_S
 from raftctl import signals
 from raftctl.actions.keys.coordination_support import requiring_coordination
-from raftctl.actions.keys.key_requests import read_key, store_of
+from raftctl.actions.keys.key_requests import open_store, read_key
 from raftctl.actions.roles import check_role
 from raftctl.advice import Advice, Command
 from raftctl.commands.options import argument, option
@@ -57,7 +57,7 @@ def lock(
             check_can_start(command[0])
             if session.flags.confirm is not None:
                 session.check_name(session.observe().cluster)
-            store = store_of(session)
+            store = open_store(session)
             with signals.deferred():
                 key_lock = KeyLock(store, typed_bytes(key), ttl_s, answer_s=_LAST_ANSWER_S)
             if session.flags.dry_run:

@@ -183,7 +183,7 @@ def test_without_a_quorum_a_request_of_a_runbook_waits_for_nothing(cluster, clie
 def store_at(*nodes):
     client = EngineClient(Http(request_timeout_s=5.0, configured_poll_timeout_s=1.0), [url(node) for node in nodes])
     client.observe()
-    return client.long_running_store(10.0)
+    return client.open_long_running_store(10.0)
 
 
 def renew(store):
@@ -232,7 +232,7 @@ def test_a_removed_member_is_left(cluster, clock, endpoints):
 def test_an_endpoint_that_was_removed_before_the_start_gets_no_write(cluster):
     set_voters(cluster, 2, 3)
     with closing(EngineClient(Http(request_timeout_s=5.0), [url(1), url(2)])) as client:
-        assert renew(client.long_running_store(10.0))
+        assert renew(client.open_long_running_store(10.0))
     assert 1 not in asked(cluster)
 
 

@@ -247,7 +247,7 @@ def test_a_members_address_leads_to_no_other_cluster_without_a_context(cluster, 
 
 
 def test_a_holder_with_one_endpoint_moves_to_no_other_cluster(cluster):
-    store = EngineClient(Http(request_timeout_s=5.0), [url(1)]).long_running_store(3.0)
+    store = EngineClient(Http(request_timeout_s=5.0), [url(1)]).open_long_running_store(3.0)
     replace(cluster, 2)
     run(store.get(b"k", store.call()))
     cluster.down[1] = REFUSED

@@ -1,7 +1,7 @@
 """Limits the calls that a client makes at once, and thereby its connections. Further calls wait, in their order.
 
 Without a limit, each call opens a connection, and the handshakes of a burst delay each other until all time out. A call
-keeps its turn through its retries. Renewals and polls take no turn, and releases have a queue of their own. So no burst
+keeps its slot through its retries. Renewals and polls take no slot, and releases have a queue of their own. So no burst
 can cost a lock, or keep it from the next holder.
 """
 
@@ -23,36 +23,36 @@ _WAIT_SHARE: Final = 0.9
 
 
 @asynccontextmanager
-async def in_turn(driver: Driver, call: Call, queue: str = "calls") -> AsyncIterator[Call]:
-    """Wait for the turn of a call, which the block then makes in the rest of its time.
+async def acquire_slot(driver: Driver, call: Call, queue: str = "calls") -> AsyncIterator[Call]:
+    """Wait for a free slot, and hold it while the block makes the call in the rest of its time.
 
     Raises:
-        CtlError: The turn has not come in time.
+        CtlError: No slot has become free in time.
     """
-    turns = await driver.turns(queue)
-    turn = driver.event()
+    semaphore = await driver.get_semaphore(queue)
+    granted = driver.event()
     begun = driver.now()
     limit_s = _WAIT_SHARE * call.timeout_s
     try:
-        turns.join(turn)
-        if not turn.is_set():
-            has_turn = await turn.wait(limit_s)
+        semaphore.request(granted)
+        if not granted.is_set():
+            has_slot = await granted.wait(limit_s)
             waited_s = driver.now() - begun
-            if not has_turn or waited_s > limit_s:
+            if not has_slot or waited_s > limit_s:
                 message = f"the call was not sent: it waited {waited_s:.1f} s behind other calls of this client"
                 raise CtlError("unreachable", message, hint="check the nodes, make fewer calls at once, or raise timeout_s")
             call.left_s = call.timeout_s - waited_s
         yield call
     finally:
-        turns.leave(turn)
+        semaphore.release(granted)
         call.left_s = math.inf  # the call may be used again
 
 
-async def pages_in_turn(store: Store, prefix: bytes, call: Call) -> AsyncGenerator[KeyPage, None]:
-    """Take a turn for each page of a list, and none in between, because the caller may make other calls there."""
+async def read_pages(store: Store, prefix: bytes, call: Call) -> AsyncGenerator[KeyPage, None]:
+    """Yield the pages of a list. No slot is held between two pages, because the caller may make other calls there."""
     async with aclosing(store.pages(prefix, call)) as pages:
         while True:
-            async with in_turn(store.driver, call):
+            async with acquire_slot(store.driver, call):
                 page = await anext(pages)
             yield page
             if page.next is None:

@@ -1,4 +1,4 @@
-"""A client makes only so many calls at once, and further calls wait for their turn."""
+"""A client makes only so many calls at once, and further calls wait for a free slot."""
 
 import asyncio
 import json
@@ -57,7 +57,7 @@ async def occupy(node, keys):
 
 @pytest.mark.parametrize("client", [Keys, AsyncKeys])
 @pytest.mark.parametrize("arguments", [("get", "k"), ("put", "k", "v"), ("delete", "k"), ("batch", [Delete("k")])])
-async def test_a_call_without_a_turn_fails_as_not_written(node, client, arguments):
+async def test_a_call_without_a_slot_fails_as_not_written(node, client, arguments):
     keys = client(URL, timeout_s=DEADLINE_S)
     slow = await occupy(node, keys)
     with pytest.raises(ForwardToLeader, match="not sent"):
@@ -68,7 +68,7 @@ async def test_a_call_without_a_turn_fails_as_not_written(node, client, argument
     await call(getattr(keys, arguments[0]), *arguments[1:])
 
 
-async def test_calls_keep_their_order_and_a_cancelled_one_passes_its_turn_on(node):
+async def test_calls_keep_their_order_and_a_cancelled_one_passes_its_slot_on(node):
     keys = AsyncKeys(URL, timeout_s=DEADLINE_S)
     slow = await occupy(node, keys)
     waiting = {key: asyncio.create_task(keys.put(key, "v")) for key in "abcd"}
@@ -97,7 +97,7 @@ async def test_the_wait_counts_towards_the_timeout(node, monkeypatch):
     assert times_s[0] <= 400
 
 
-async def test_a_held_key_is_renewed_followed_and_released_without_a_turn(node, monkeypatch):
+async def test_a_held_key_is_renewed_followed_and_released_without_a_slot(node, monkeypatch):
     monkeypatch.setattr("raftctl.keys.lease._RENEWALS_PER_TTL", 1_000_000)
     keys = AsyncKeys(URL, timeout_s=DEADLINE_S)
     async with keys.lock("k", ttl_s=3600):
@@ -124,7 +124,7 @@ async def test_releases_wait_for_each_other(node):
 
 
 @pytest.mark.parametrize("arguments", [("lock", "k"), ("register", "k", "v")], ids=["lock", "register"])
-async def test_the_first_write_of_a_block_waits_for_its_turn(node, arguments):
+async def test_the_first_write_of_a_block_waits_for_its_slot(node, arguments):
     keys = AsyncKeys(URL, timeout_s=0.01)
     slow = asyncio.create_task(keys.get("slow", timeout_s=DEADLINE_S))
     await until(lambda: node.sent)
@@ -134,7 +134,7 @@ async def test_the_first_write_of_a_block_waits_for_its_turn(node, arguments):
     slow.cancel()
 
 
-def test_a_list_holds_no_turn_while_its_reader_makes_calls(node):
+def test_a_list_holds_no_slot_while_its_reader_makes_calls(node):
     keys = Keys(URL)
     keys.batch(Delete(item.key) for item in keys.list() if keys.get(item.key))
     assert [method for method, _ in node.sent] == ["GET", "GET", "POST"]
