@@ -238,7 +238,7 @@ class Engine:
         elif isinstance(event, SnapshotBuilt):
             snapshotting.on_snapshot_built(state, event, now, out)
             snapshotting.by_policy(state, now, out)
-            purging.after_snapshot(state, now, out)
+            purging.purge_after_snapshot(state, now, out)
         elif isinstance(event, SnapshotChunkStored):
             following.on_snapshot_chunk_stored(state, event)
         elif isinstance(event, SnapshotInstalled):

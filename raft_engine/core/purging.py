@@ -53,7 +53,7 @@ def on_purge_log_requested(state: RaftState, event: PurgeLogRequested, now: Mill
         expire(state, now, out)
 
 
-def after_snapshot(state: RaftState, now: Millis, out: Outbox) -> None:
+def purge_after_snapshot(state: RaftState, now: Millis, out: Outbox) -> None:
     """Purge by policy, unless a request for the snapshot has asked to keep the log (rule 5)."""
     if state.keeps_log:
         state.keeps_log = bool(state.snapshot_waiters)  # the request may still wait for a later snapshot

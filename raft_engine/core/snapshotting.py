@@ -155,7 +155,7 @@ def _build(state: RaftState, now: Millis, out: Outbox) -> None:
     out.push(BuildSnapshot())
 
 
-def _hint_for_failed(state: RaftState, event: SnapshotBuilt) -> str:
+def _advise_on_failure(state: RaftState, event: SnapshotBuilt) -> str:
     """Return what to do about a snapshot that was not built."""
     if not event.failure:
         return "ask again later"
@@ -169,7 +169,7 @@ def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: 
     if event.meta is None:
         for waiter in state.snapshot_waiters:
             detail = event.failure or "the state machine deferred the snapshot"
-            out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=_hint_for_failed(state, event)))
+            out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=_advise_on_failure(state, event)))
         state.snapshot_waiters.clear()
         return
     if event.meta.last_log_id.index >= state.snapshot.last_log_id.index:

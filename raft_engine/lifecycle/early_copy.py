@@ -4,7 +4,7 @@ The problem: from its stop until it has caught up, a node counts for no quorum. 
 
 So the node fetches the leader's reserved file (`kv/disk/reserved_file.py`) while it still votes, and stores it as an
 early copy (`storage/early_copy_file.py`). After the wipe, the leader offers only the hash of that file, and the node
-installs its copy if the hashes are equal (`runtime/shipments.py`). In any other case the leader sends its data as usual.
+installs its copy if the hashes are equal (`runtime/snapshot_transfers.py`). In any other case the leader sends its data as usual.
 So no failure here is more than a delay, and none reaches the engine.
 
 The node does not rely on the run to clean up. It deletes the copy by itself in these cases:

@@ -57,7 +57,7 @@ from raft_engine.runtime.log_worker import LogCommand, LogWorker
 from raft_engine.runtime.peer_sender import PeerSender
 from raft_engine.runtime.replication_linger import LingeringSender
 from raft_engine.runtime.request_sizing import RequestSizing
-from raft_engine.runtime.shipments import Shipments
+from raft_engine.runtime.snapshot_transfers import SnapshotTransfers
 from raft_engine.runtime.ticker import now_ms
 from raft_engine.runtime.tickets import Tickets
 from raft_engine.storage.interface import LogStorage, SnapshotStorage
@@ -140,7 +140,7 @@ class Dispatcher:
         self._eager: set[PeerId] = set()
         """The readers that are told of the next commit at once."""
         self._has_news_for_eager = False
-        self.shipments = Shipments(
+        self.transfers = SnapshotTransfers(
             config=config,
             snapshots=snapshots,
             apply_worker=apply_worker,
@@ -197,11 +197,11 @@ class Dispatcher:
                 self._cache.reset(command.upto)
                 self._log_commands.append(command)
             case SendSnapshotChunk():
-                self.shipments.send(command)
+                self.transfers.send(command)
             case SetPeers():
                 self._release_entries()
                 self._senders = {peer: sender for peer, sender in self._senders.items() if peer in command.peers}
-                self.shipments.keep_only(command.peers)
+                self.transfers.keep_only(command.peers)
                 self._notices = {peer: notice for peer, notice in self._notices.items() if peer in command.peers}
                 self._transport.set_peers(command.peers)
             case Report():
@@ -242,11 +242,11 @@ class Dispatcher:
             if type(message) is AppendResponse and message.accepted and event.sender in self._senders:
                 self._senders[event.sender].acknowledged(message.session, message.matching.index)
             elif type(message) is SnapshotChunkResponse:
-                self.shipments.answered(event.sender, message)
+                self.transfers.answered(event.sender, message)
         elif type(event) is LogIoFlushed:
             self._cache.flushed(event.io_id)
         elif type(event) is PeerLost:
-            self.shipments.end_pause(event.peer)
+            self.transfers.end_pause(event.peer)
             self._notices.pop(event.peer, None)
             if event.peer in self._senders:
                 self._senders[event.peer].restart()
@@ -254,7 +254,7 @@ class Dispatcher:
             self.send_notices()
             if self._readers:
                 self._renew_readers()
-            self.shipments.expire()
+            self.transfers.expire()
             self._apply_worker.report_reservation()
         elif type(event) is TransferLeaderRequested:
             self._release_entries()

@@ -592,7 +592,7 @@ class EngineLoop:
         """Wait until the threads have ended. Blocks."""
         self._log_worker.stop()
         self._threads.stop()
-        self._dispatcher.shipments.close()
+        self._dispatcher.transfers.close()
 
     def _end(self, reason: str) -> None:
         self._final_metrics = self._collect_final_metrics()

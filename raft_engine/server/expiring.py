@@ -8,7 +8,7 @@ A key never expires early, for three reasons:
   it does not matter how long the deletion takes to reach the log, or whether its author still leads.
 - The clock advances only after a linearizable read, that is, while an owner could have renewed its key.
 
-A *pass* reads all records once, page by page. The record of a deleted key is an *orphan*. The leader removes orphans in
+A *pass* reads all records once, page by page. The leader removes orphaned records, whose keys were deleted, in
 slower passes of their own, so that looking up every key delays no expiry.
 """
 

@@ -140,11 +140,11 @@ def read_while(call: SnapshotCall) -> SnapshotCall:
         first = next(reading)
         first_piece_bytes = 64
         with closing(StoredSnapshot(opened.store, meta)) as transfer:
-            shipped_first = transfer.read(0, first_piece_bytes)
+            sent_first = transfer.read(0, first_piece_bytes)
             opened = call.do(opened)
             assert (first, *reading) == before.chunks
-            shipped_rest = transfer.read(first_piece_bytes, meta.size_bytes)
-        assert len(shipped_first) + len(shipped_rest) == meta.size_bytes
+            sent_rest = transfer.read(first_piece_bytes, meta.size_bytes)
+        assert len(sent_first) + len(sent_rest) == meta.size_bytes
         return opened
 
     return Call(f"{call.name} while the one before is read", do, call.stages, call.is_promise)

@@ -118,7 +118,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
 
     The answer reports how much the receiver has, so that an interrupted transfer resumes there. For
     a point (a checkpoint without data), the bytes are those of the state machine's file
-    (`runtime/shipments.py`).
+    (`runtime/snapshot_transfers.py`).
 
     Attributes:
         done: Whether this is the last chunk.

@@ -17,14 +17,14 @@ from raftctl.actions import requests
 from raftctl.actions.action import Action, same_members_as, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.advice import HOST, Advice, Command, Hint, see
-from raftctl.checks.etcd.hashes import outvoted
+from raftctl.checks.etcd.hashes import find_outvoted
 from raftctl.checks.findings import Finding, enforce, finding, unknown, warning
 from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
 from raftctl.checks.limits import tolerates
-from raftctl.checks.member_rules import config_settled, has_intact_data, intact_copy, voters_up_without
+from raftctl.checks.member_rules import check_intact_copy, config_settled, has_intact_data, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
-from raftctl.checks.space_rules import space_for_fewer_voters, space_on_new_member
-from raftctl.checks.trigger_rules import check_member, for_lagging, has_leader
+from raftctl.checks.space_rules import check_space_on_new_member, space_for_fewer_voters
+from raftctl.checks.trigger_rules import advise_on_lagging, check_member, has_leader
 from raftctl.client.links import with_links_for_handover
 from raftctl.client.progress import await_last_entry
 from raftctl.cluster.headway import Headway
@@ -67,7 +67,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         what=f"add node {node} to cluster {observed.cluster} as a learner",
         requested=requests.AddLearner(node, address.raft, address.management),
         voters=membership.voters,
-        rules=[_not_a_member(observed, node, address), space_to_join(session, observed, node, address)],
+        rules=[_not_a_member(observed, node, address), check_space_to_join(session, observed, node, address)],
         send=lambda expect: session.engine.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: _has_joined(after, node),
         done=f"node {node} is a member and has caught up",
@@ -89,11 +89,11 @@ def _has_joined(observed: Observation, node: int) -> bool:
     return is_member and not observed.why_behind(node, LAG_MAX) and not observed.lacks_membership(node)
 
 
-def space_to_join(session: Session, observed: Observation, node: int, address: Address) -> Finding:
+def check_space_to_join(session: Session, observed: Observation, node: int, address: Address) -> Finding:
     """Return the rule `space` for a node that joins. The poll lacks such a node, so it is asked at its address."""
     if node in observed.membership.members:
-        return space_on_new_member(observed, observed.status(node))
-    return space_on_new_member(observed, ask_joining(session, {node: address}, is_poll=True).get(node))
+        return check_space_on_new_member(observed, observed.status(node))
+    return check_space_on_new_member(observed, ask_joining(session, {node: address}, is_poll=True).get(node))
 
 
 def ask_joining(session: Session, addresses: Mapping[int, Address], *, is_poll: bool = False) -> dict[int, NodeStatus]:
@@ -214,17 +214,17 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
     are_members = {*nodes} <= {*membership.members}  # a voter passes too, so that the command can be repeated
     rules = [
         finding("target-learner", are_members, present_learners, required, hint=Command("member add", HOST)),
-        _target_caught_up(observed, nodes),
+        _check_caught_up(observed, nodes),
     ]
     return _change_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, Role.VOTER)
 
 
-def _target_caught_up(observed: Observation, nodes: Sequence[int]) -> Finding:
+def _check_caught_up(observed: Observation, nodes: Sequence[int]) -> Finding:
     """Refuse to promote a learner that lags by many entries, and warn of one that may lag by much data."""
     joining = [node for node in nodes if node not in observed.membership.voters]
     required = f"at most {LAG_MAX} entries behind, and receiving entries"
     if lags := {node: lag for node in joining if (lag := observed.why_behind(node, LAG_MAX))}:
-        return finding("target-caught-up", False, "; ".join(lags.values()), required, hint=for_lagging(observed, lags))
+        return finding("target-caught-up", False, "; ".join(lags.values()), required, hint=advise_on_lagging(observed, lags))
     if lacking := [node for node in joining if observed.lacks_membership(node)]:
         measured = f"{node_list(lacking, 'is', 'are')} still receiving older entries, for which writes may have to wait"
         return warning("target-caught-up", measured, "every entry up to the last change of members")
@@ -235,7 +235,7 @@ def demote(session: Session, observed: Observation, node: int) -> Action:
     """Turn a voter into a learner: it still receives all data, but no longer votes."""
     _require_leader_and_members(session, observed, [node])
     voters = observed.membership.voters
-    rules = intact_copy(observed, [node]) if node in voters else []
+    rules = check_intact_copy(observed, [node]) if node in voters else []
     return _change_voters(session, observed, [node], {*voters} - {node}, rules, Role.LEARNER)
 
 
@@ -256,7 +256,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
         what=f"remove {node_list(sorted(nodes))} from cluster {observed.cluster}",
         requested=requests.RemoveMember(node),
         voters=voters,
-        rules=_rules_of_removal(session, observed, nodes),
+        rules=_check_removal(session, observed, nodes),
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node not in after.membership.members,
         done=f"node {node} is no longer a member",
@@ -265,7 +265,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
     return replace(action, details={"members": sorted(nodes), "voters": sorted(voters)}) if later else action
 
 
-def _rules_of_removal(session: Session, observed: Observation, nodes: Sequence[int]) -> list[Finding]:
+def _check_removal(session: Session, observed: Observation, nodes: Sequence[int]) -> list[Finding]:
     """Return the rule `intact-copy`, unless all the nodes are learners that have no intact data to offer."""
     voters = observed.membership.voters
     leaving_voters = [node for node in nodes if node in voters]
@@ -274,8 +274,8 @@ def _rules_of_removal(session: Session, observed: Observation, nodes: Sequence[i
     # The hashes can count against all remaining members of etcd only if a majority leaves.
     if observed.is_etcd and majority(len(voters)) <= len(leaving_voters) < len(voters):
         hashes, _why_missing = session.etcd.hashes(observed, session.deadline.server_wait_s(TIMEOUT_S))
-        return intact_copy(observed, nodes, outvoted(observed, hashes))
-    return intact_copy(observed, nodes)
+        return check_intact_copy(observed, nodes, find_outvoted(observed, hashes))
+    return check_intact_copy(observed, nodes)
 
 
 def _after_removal(session: Session, observed: Observation, nodes: Sequence[int]) -> list[str]:

@@ -26,7 +26,7 @@ from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.actions.roles import ROLES, check_role
 from raftctl.advice import Advice, Command, see
-from raftctl.checks.findings import Finding, Verdict, enforce, refusal, with_applicable_overrides, with_overrides
+from raftctl.checks.findings import Finding, Verdict, apply_relevant_overrides, enforce, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.config.endpoint_url import host_and_port
@@ -211,7 +211,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
     try:
         for plan_step in steps:
             action = plan_step()
-            enforce(with_applicable_overrides(action.findings, session.flags.override), action.what)
+            enforce(apply_relevant_overrides(action.findings, session.flags.override), action.what)
             _carry_out(session, [action], outcome)
     finally:
         _show_results(session, [whole], outcome.results, skipped=[])

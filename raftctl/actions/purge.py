@@ -113,13 +113,13 @@ def purge_log(
         snapshot_action = snapshot(session, observed, node, keep_log=status.can_keep_log)
         # The rest of the plan is made for the state after that snapshot.
         status = replace(status, snapshot=status.applied)
-        extent = replace(extent.after_snapshot, automatic_upto=_automatic_upto(session, status))
+        extent = replace(extent.after_snapshot, automatic_upto=_predict_automatic_purge(session, status))
 
     behind = _left_behind(observed, status, extent)
     findings = purge_rules(
-        observed, status, extent.wanted_upto, strict=strict, take_snapshot=_to_take_snapshot(session, node, upto)
+        observed, status, extent.wanted_upto, strict=strict, take_snapshot=_advise_snapshot(session, node, upto)
     )
-    findings += _overrun_warning(status, extent, behind)
+    findings += _warn_of_overrun(status, extent, behind)
     findings += space_after_purge(observed, status, extent.deleted_upto, behind)
     starts_engine = status.full_disk is not None
     if not extent.is_done and status.is_started and not starts_engine:
@@ -141,14 +141,14 @@ def purge_log(
         reply = replace(reply, requested=reply.requested | {"upto": extent.wanted_upto})
         if not reply.observed:
             return reply
-        node_report = _result(extent, reply.detail, _freed(reply))
+        node_report = _describe_result(extent, reply.detail, _freed(reply))
         return replace(reply, detail=node_report, observed=not awaits_service)
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
         if now is None or index_of(now.purged) < extent.reachable_upto:
             return None
-        result = node_report or _result(extent, f"purged up to {index_of(now.purged)}")
+        result = node_report or _describe_result(extent, f"purged up to {index_of(now.purged)}")
         if not awaits_service or _serves(after, now, committed):
             return result
         # The other voters may need their own purges first, which must not wait for this one.
@@ -171,7 +171,7 @@ def purge_log(
         left_behind=behind,
         works=lambda after: awaits_service and headway.note(after, node),
         has_work=extent.deletes_entries or starts_engine,
-        steps=[*snapshot_steps, *_steps(node, extent, behind), *start_steps, *_how_to_purge_more(extent)],
+        steps=[*snapshot_steps, *_describe_steps(node, extent, behind), *start_steps, *_how_to_purge_more(extent)],
     )
 
 
@@ -187,7 +187,7 @@ def _has_space(status: NodeStatus) -> bool:
     return status.free_bytes is None or status.free_bytes >= _SNAPSHOT_SPACE_MIN_BYTES
 
 
-def _automatic_upto(session: Session, status: NodeStatus) -> int:
+def _predict_automatic_purge(session: Session, status: NodeStatus) -> int:
     """Return the last entry that a node may purge by itself after the snapshot in `status`.
 
     The node keeps a number of entries, unless they exceed its limit in bytes. If that is uncertain, none count as kept.
@@ -243,14 +243,14 @@ def _named_limit(extent: Extent, *, strict: bool) -> str:
     return f"entry {extent.reachable_upto}"
 
 
-def _to_take_snapshot(session: Session, node: int, upto: int | None) -> Advice:
+def _advise_snapshot(session: Session, node: int, upto: int | None) -> Advice:
     """Return how to get a snapshot first. The step of a runbook has no option for that."""
     if session.typed is None or session.command != "purge-log":
         return Advice("first run", Command("purge-log", upto=upto or "snapshot", node=node, snapshot=True))
     return second_try.completed(session.typed, "to take a snapshot first", {"snapshot": True})
 
 
-def _overrun_warning(status: NodeStatus, extent: Extent, behind: Sequence[int]) -> list[Finding]:
+def _warn_of_overrun(status: NodeStatus, extent: Extent, behind: Sequence[int]) -> list[Finding]:
     """Warn if an older node purges beyond the request. Unlike the steps of a plan, a warning also reaches a script."""
     if extent.deleted_upto == extent.reachable_upto:
         return []
@@ -263,7 +263,7 @@ def _overrun_warning(status: NodeStatus, extent: Extent, behind: Sequence[int]) 
     return [warning("ends-at-upto", measured, f"version 0.9.0 or later, to end at {extent.reachable_upto}")]
 
 
-def _steps(node: int, extent: Extent, behind: Sequence[int]) -> list[str]:
+def _describe_steps(node: int, extent: Extent, behind: Sequence[int]) -> list[str]:
     if extent.is_done:
         return [f"node {node}: already purged up to {extent.purged}; only spare files of the log are deleted"]
     steps = [f"node {node}: {_deletion(extent)}"]
@@ -295,7 +295,7 @@ def _how_to_purge_more(extent: Extent) -> list[str]:
     return [f"add --snapshot to purge up to {extent.after_snapshot.reachable_upto}"] if extent.gains_by_snapshot else []
 
 
-def _result(extent: Extent, report: str, *facts: str) -> str:
+def _describe_result(extent: Extent, report: str, *facts: str) -> str:
     """Return the report of a purge, with further facts, and with what the purge has left undone."""
     return "; ".join([report + _shortfall(extent), *facts, *_how_to_purge_more(extent)])
 

@@ -16,13 +16,14 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import link_obstacles
 from raftctl.checks.doctor_machine_rules import still_serving
 from raftctl.checks.doctor_settings_rules import are_services
-from raftctl.checks.leader_fitness import best_successor, unlinked_from
+from raftctl.checks.leader_fitness import best_successor, find_unlinked
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.preferred_leader import preference
 from raftctl.checks.recovery_advice import (
     FOR_SILENT_LEADER,
     TO_GROW,
+    find_waiting_nodes,
     is_former_endpoint,
     to_add,
     to_add_again,
@@ -30,7 +31,6 @@ from raftctl.checks.recovery_advice import (
     to_move,
     to_restore_all,
     to_restore_quorum,
-    waiting_nodes,
 )
 from raftctl.cluster import pods
 from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
@@ -103,7 +103,7 @@ def _with_broken_links(
     A vote counts only if both directions work, because a voter may have to verify the candidate at its address.
     """
     winners = [
-        node for node in winners_by_log if _wins_without(observed, node, {*moved, *unlinked_from(broken_links, node)})
+        node for node in winners_by_log if _wins_without(observed, node, {*moved, *find_unlinked(broken_links, node)})
     ]
     targets = sorted({target for _source, target in broken_links})
     addresses = [observed.membership.nodes[target].raft for target in targets]
@@ -197,15 +197,15 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(Severity.WARN, evidence, _bring_back(observed))
     elif quorum.voters < 3:
         evidence = f"a cluster of {counted(quorum.voters, 'voter')} tolerates no failure"
-        yield Diagnosis(Severity.INFO, evidence, _to_reach_three_voters(observed))
+        yield Diagnosis(Severity.INFO, evidence, _advise_three_voters(observed))
 
 
-def _to_reach_three_voters(observed: Observation) -> Hint:
+def _advise_three_voters(observed: Observation) -> Hint:
     """Return how to get more voters, preferably from the nodes that already run."""
     missing_count = 3 - observed.quorum.voters
     if learners := observed.membership.learners:
         return Command("member promote", *learners[:missing_count])
-    if waiting := waiting_nodes(observed):
+    if waiting := find_waiting_nodes(observed):
         return to_add(observed, waiting)
     return f"follow {pods.ADD}" if observed.is_in_pods else TO_GROW
 

@@ -26,7 +26,8 @@ from raftctl.checks.doctor_space_rules import fix_for_disk
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
 from raftctl.checks.member_rules import permission_expiry
 from raftctl.checks.recovery_advice import (
-    for_lost_machine,
+    advise_on_lost_machine,
+    find_waiting_nodes,
     for_missing_directory,
     for_new_incarnation,
     for_older_copy,
@@ -37,7 +38,6 @@ from raftctl.checks.recovery_advice import (
     to_join,
     to_move,
     to_tell,
-    waiting_nodes,
 )
 from raftctl.checks.space_rules import fits_only_without_old_data
 from raftctl.cluster import pods
@@ -120,7 +120,7 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> _Fixes:
     others = Advice(
         f"if it is running, check the firewall for {node.management}", to_check_dns(node.management, node.node_id)
     )
-    return _Fixes(likely, others=Advice(others, for_lost_machine(facts.now, node.node_id), _if_moved(facts, node)))
+    return _Fixes(likely, others=Advice(others, advise_on_lost_machine(facts.now, node.node_id), _if_moved(facts, node)))
 
 
 def _to_reach_pod(facts: DoctorInput, node: NodeReport, pod: pods.Pod) -> _Fixes:
@@ -558,7 +558,7 @@ def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> boo
     if alarm.code == "removed":  # `strangers` for a non-member, and `life` for a new incarnation
         return facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)
     if alarm.code in _OF_INCARNATION:  # `life`, and `one-cluster` or `one-node-per-id` for a misplaced node
-        waits_to_be_added = alarm.code == "not_added" and status in waiting_nodes(facts.now)
+        waits_to_be_added = alarm.code == "not_added" and status in find_waiting_nodes(facts.now)
         return waits_to_be_added or _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or NO_NODE)
     return False
 

@@ -114,7 +114,7 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
     return [overridden(item) if item.verdict.refuses and item.rule in overrides else item for item in findings]
 
 
-def with_applicable_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> list[Finding]:
+def apply_relevant_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> list[Finding]:
     """Apply `--override` to a part of a command's rules. The option may name rules of the other parts."""
     return with_overrides(findings, [item.rule for item in findings if item.rule in overrides])
 

@@ -55,7 +55,7 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
     return min(voters, key=order)
 
 
-def source_for(observed: Observation, target: int) -> NodeStatus | None:
+def find_source(observed: Observation, target: int) -> NodeStatus | None:
     """Return the node that will send its data to `target`: the leader, or its successor if the target itself leads."""
     heirs = observed.up_without(target)
     if observed.leads(target) and heirs:
@@ -106,15 +106,15 @@ def _cut_off_from(observed: Observation, node: int) -> list[int]:
     A member without any working link is at fault itself, and no choice of a leader helps it. It counts against
     the others only if they are no majority without it.
     """
-    unlinked = unlinked_from(observed.broken_links, node)
+    unlinked = find_unlinked(observed.broken_links, node)
     up = {member for member in observed.membership.members if observed.is_up(member)}
-    isolated = {member for member in up if unlinked_from(observed.broken_links, member) >= up - {member}}
+    isolated = {member for member in up if find_unlinked(observed.broken_links, member) >= up - {member}}
     voters = observed.membership.voters
     has_majority = len(up.intersection(voters) - unlinked) >= majority(len(voters))
     return sorted(unlinked - isolated if has_majority else unlinked)
 
 
-def unlinked_from(broken_links: Iterable[tuple[int, int]] | None, node: int) -> set[int]:
+def find_unlinked(broken_links: Iterable[tuple[int, int]] | None, node: int) -> set[int]:
     """Return the members that a node does not reach, or that do not reach it. A leader needs both directions."""
     return {other for link in broken_links or () if node in link for other in link} - {node}
 

@@ -14,7 +14,7 @@ from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.texts.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, finding, held_lock
-from raftctl.checks.leader_fitness import source_for
+from raftctl.checks.leader_fitness import find_source
 from raftctl.checks.limits import CONTACT_MS_MIN
 from raftctl.checks.recovery_advice import (
     IF_LOST,
@@ -209,7 +209,7 @@ def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
     return observed.is_new_incarnation(status) or (is_fenced and lacks_acknowledged_entries(observed, status))
 
 
-def intact_copy(observed: Observation, leaving: Collection[int], differing: Collection[int] = ()) -> list[Finding]:
+def check_intact_copy(observed: Observation, leaving: Collection[int], differing: Collection[int] = ()) -> list[Finding]:
     """Refuse to wipe or remove the nodes in `leaving` if damage has left no other voter with intact data.
 
     Every command that gives up a copy of the data checks this rule. It cannot be overridden.
@@ -230,7 +230,7 @@ def intact_copy(observed: Observation, leaving: Collection[int], differing: Coll
     measured = f"{node_list(damaged, 'has', 'have')} no intact data"
     if absent:
         measured += f", and {node_list(absent, 'is', 'are')} not up"
-    hint = _to_rebuild_from(observed, intact[0], damaged) if intact else _for_no_intact_copy(observed)
+    hint = _advise_rebuild_from(observed, intact[0], damaged) if intact else _advise_without_intact_copy(observed)
     return [finding("intact-copy", False, measured, "a voter with intact data remains", hint=hint)]
 
 
@@ -243,14 +243,14 @@ def has_intact_data(observed: Observation, node: int) -> bool:
     return not status.is_damaged and not has_lost_entries
 
 
-def _to_rebuild_from(observed: Observation, intact: int, damaged: Collection[int]) -> Advice:
+def _advise_rebuild_from(observed: Observation, intact: int, damaged: Collection[int]) -> Advice:
     promotion = Command("member promote", intact) if intact in observed.membership.learners else ""
     leader_first = sorted(damaged, key=lambda node: not observed.leads(node))  # its rebuild makes the intact node lead
     rebuilds = [Command("rejoin-node", node) for node in leader_first]
     return Advice(f"keep node {intact}, and first rebuild {node_list(damaged)} from it", promotion, *rebuilds)
 
 
-def _for_no_intact_copy(observed: Observation) -> Advice:
+def _advise_without_intact_copy(observed: Observation) -> Advice:
     all_damaged = 'do not wipe any node, and follow "Every copy is damaged" (docs/disaster.md#every-copy-is-damaged)'
     down = [node for node in observed.down if node in observed.membership.voters]
     if not down:
@@ -260,7 +260,7 @@ def _for_no_intact_copy(observed: Observation) -> Advice:
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:
     """Check that the data of the source is intact and complete, so that the target can be rebuilt from it."""
-    source = source_for(observed, target)
+    source = find_source(observed, target)
     required = "a leader with all data"
     if source is None:
         return finding("snapshot-or-log", False, "no node leads", required)

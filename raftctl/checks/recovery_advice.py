@@ -131,7 +131,7 @@ def is_former_endpoint(observed: Observation, node: NodeReport) -> bool:
     return observed.knows_members and all(observed.status(member) for member in observed.membership.nodes)
 
 
-def waiting_nodes(observed: Observation) -> list[NodeStatus]:
+def find_waiting_nodes(observed: Observation) -> list[NodeStatus]:
     """Return the empty nodes that are no members of an existing cluster."""
     members = observed.membership.members
     return [status for status in observed.statuses if members and not status.is_started and status.node_id not in members]
@@ -152,7 +152,7 @@ def to_add_again(observed: Observation, status: NodeStatus) -> Advice:
 
 def to_join(observed: Observation, status: NodeStatus) -> Advice:
     """Return how to add an empty node: together with the others that wait, or in the place of an unreachable voter."""
-    add = to_add(observed, waiting_nodes(observed) or [status])
+    add = to_add(observed, find_waiting_nodes(observed) or [status])
     silent = [node for node in observed.membership.voters if observed.status(node) is None]
     if not silent or observed.is_in_pods:  # a StatefulSet cannot give up a pod in its middle
         return Advice(add)
@@ -284,10 +284,10 @@ def for_silent_node(observed: Observation, node: int) -> Advice:
         return _to_return_with_data_or_empty(observed, node, Advice(pods.IF_NEW, pod.to_start), emptied)
     start = "start or restart its process with its old data directory"
     start_empty = "only if that directory is lost, start the node with an empty one"
-    return Advice(_to_return_with_data_or_empty(observed, node, start, start_empty), for_lost_machine(observed, node))
+    return Advice(_to_return_with_data_or_empty(observed, node, start, start_empty), advise_on_lost_machine(observed, node))
 
 
-def for_lost_machine(observed: Observation, node: int | None) -> Advice:
+def advise_on_lost_machine(observed: Observation, node: int | None) -> Advice:
     """Return how to replace a voter that does not answer. There is no advice for any other node, or without a quorum."""
     if node is None or node not in observed.membership.voters or not observed.quorum.reached:
         return Advice()

@@ -16,8 +16,8 @@ from typing import Final
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import (
+    check_intact_copy,
     config_settled,
-    intact_copy,
     no_lock,
     no_other_recovering,
     one_leader,
@@ -73,7 +73,7 @@ def rejoin_rules(
         others_healthy(observed, target),
         no_other_recovering(observed, target),
         _holders_without_target(observed, target),
-        *intact_copy(observed, [target]),
+        *check_intact_copy(observed, [target]),
         snapshot_or_log(observed, target),
         enough_space(observed, target, discards=discards, old_bytes=old_bytes),
         no_lock(observed, target, lock_holder),
@@ -199,7 +199,7 @@ def wipe_rules(observed: Observation, target: int) -> list[Finding]:
     return [
         _holders_without_target(observed, target),
         no_other_recovering(observed, target),
-        *intact_copy(observed, [target]),
+        *check_intact_copy(observed, [target]),
     ]
 
 
@@ -285,7 +285,7 @@ def blank_rules(
         others_healthy(observed, target),
         no_other_recovering(observed, target, may_be_blank=True),
         quorum_without_target(observed, target),
-        *intact_copy(observed, [target]),
+        *check_intact_copy(observed, [target]),
         snapshot_or_log(observed, target),
         SPACE_UNKNOWN if is_yet_to_start else enough_space(observed, target, discards=discards, old_bytes=old_bytes),
         no_lock(observed, target, lock_holder, retires=retires),

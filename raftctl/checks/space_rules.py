@@ -9,7 +9,7 @@ from typing import Final
 from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, finding, warning
-from raftctl.checks.leader_fitness import best_successor, source_for
+from raftctl.checks.leader_fitness import best_successor, find_source
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.cluster.models import KeyValueCounts, NodeStatus, Reserve, index_of
 from raftctl.cluster.observation import Observation
@@ -27,22 +27,22 @@ def enough_space(observed: Observation, target: int, *, discards: bool = False, 
         discards: The run deletes the target's old data, which therefore counts as free.
         old_bytes: The size of that data, if the node has measured it.
     """
-    source = source_for(observed, target)
+    source = find_source(observed, target)
     status = observed.status(target)
     if source is None:  # the size of the data comes from the source's status, so only the margin can be required
         return _judge_target(status, SPACE_RESERVE_BYTES, 0, old_bytes=0, discards=discards)
-    if shortage := _shortage_of_source(observed, source, target):
+    if shortage := _check_source_space(observed, source, target):
         return shortage
     if status is None or not status.can_discard:
         old_bytes = 0
     elif old_bytes is None:
-        old_bytes = _estimated_old_bytes(source, status)
-    with_reserve = _received_bytes(source, status) + _reserve_bytes(source, status)
-    needed = _needed_on_target(observed, source, status)
+        old_bytes = _estimate_old_bytes(source, status)
+    with_reserve = _estimate_received_bytes(source, status) + _get_reserve_bytes(source, status)
+    needed = _estimate_need_on_target(observed, source, status)
     return _judge_target(status, needed, with_reserve, old_bytes=old_bytes, discards=discards)
 
 
-def space_on_new_member(observed: Observation, status: NodeStatus | None) -> Finding:
+def check_space_on_new_member(observed: Observation, status: NodeStatus | None) -> Finding:
     """Check that the leader's data fits on a node that joins, and warn unless the node's reserve fits too.
 
     A node that is a member already may hold a part of the data, so it is never refused. Neither is a node with
@@ -54,7 +54,7 @@ def space_on_new_member(observed: Observation, status: NodeStatus | None) -> Fin
     node = status.node_id
     free = status.free_bytes
     is_in_memory = status.kv is not None and status.reports_file_size and not status.file_bytes
-    received = _received_bytes(source, status)
+    received = _estimate_received_bytes(source, status)
     if observed.has_caught_up(node, math.inf):
         received = needed = 0
     elif is_in_memory:
@@ -63,13 +63,13 @@ def space_on_new_member(observed: Observation, status: NodeStatus | None) -> Fin
         needed = received + min(received, BULK_RESERVE_BYTES)  # as in `bulk_space.require_space`
     else:  # a database that is built from a snapshot lacks the unused pages of the leader's file
         needed = min(received, 2 * _snapshot_bytes(source))
-    with_reserve = received + max(SPACE_RESERVE_BYTES, _reserve_bytes(source, status))
+    with_reserve = received + max(SPACE_RESERVE_BYTES, _get_reserve_bytes(source, status))
     measured = f"{human_bytes(free)} free on node {node}"
     if free < needed:
         refusal = _space(False, f"{measured}, too little for the data", needed, _to_free(node, with_reserve - free))
         return refusal.as_warning() if node in observed.membership.members or not free else refusal
     if free < with_reserve:
-        return _reserve_warning(measured, with_reserve)
+        return _warn_of_reserve(measured, with_reserve)
     return _space(True, measured, with_reserve)
 
 
@@ -112,7 +112,7 @@ def space_after_purge(observed: Observation, source: NodeStatus, upto: int, behi
         if node not in behind or free is None or not max(1, index_of(source.purged)) <= log_end < upto:
             continue
         # A stopped engine does not report the size of its data, so any full disk counts as too small.
-        if target.full_disk is not None or free < _needed_on_target(observed, source, target):
+        if target.full_disk is not None or free < _estimate_need_on_target(observed, source, target):
             measured = (
                 f"node {node} will need a whole snapshot, which may not fit into its {human_bytes(free)} of free space"
             )
@@ -123,7 +123,7 @@ def space_after_purge(observed: Observation, source: NodeStatus, upto: int, behi
 # -- sizes -----------------------------------------------------------------------------------------
 
 
-def _received_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
+def _estimate_received_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
     """Return the space that the source's data takes on the target."""
     if target is not None and source.sends_file_to(target):
         return _database_bytes(source)
@@ -131,19 +131,19 @@ def _received_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
     return _database_bytes(source) + _snapshot_bytes(source)
 
 
-def _needed_on_target(observed: Observation, source: NodeStatus, target: NodeStatus | None) -> int:
+def _estimate_need_on_target(observed: Observation, source: NodeStatus, target: NodeStatus | None) -> int:
     # A full store does not grow, and has left its nodes less than the usual margin. The node's own minimum is enough.
     reserve = source.reserve  # a new leader knows its own space before it knows whether it refuses writes
     is_full = observed.is_store_full or (reserve is not None and reserve.available_bytes < reserve.reserve_bytes)
-    return (BULK_RESERVE_BYTES if is_full else SPACE_RESERVE_BYTES) + _received_bytes(source, target)
+    return (BULK_RESERVE_BYTES if is_full else SPACE_RESERVE_BYTES) + _estimate_received_bytes(source, target)
 
 
-def _needed_on_source(source: NodeStatus, target: NodeStatus | None) -> int:
+def _estimate_need_on_source(source: NodeStatus, target: NodeStatus | None) -> int:
     writes_full_snapshot = source.has_checkpoint and (target is None or not source.sends_file_to(target))
     return BULK_RESERVE_BYTES + (_snapshot_bytes(source) if writes_full_snapshot else 0)
 
 
-def _reserve_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
+def _get_reserve_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
     """Return the target's reserve. If it reports none, assume that it has the settings of the source."""
     own = target.reserve if target is not None else None
     return (own or source.reserve or Reserve()).reserve_bytes
@@ -158,7 +158,7 @@ def _database_bytes(node: NodeStatus) -> int:
     return node.file_bytes if node.reports_file_size else _snapshot_bytes(node)
 
 
-def _estimated_old_bytes(source: NodeStatus, target: NodeStatus) -> int:
+def _estimate_old_bytes(source: NodeStatus, target: NodeStatus) -> int:
     """Return the size of the target's log and database. A database of unknown size is assumed to be like the source's."""
     log_bytes = target.log_bytes or 0
     if target.applied and target.file_bytes:
@@ -169,9 +169,9 @@ def _estimated_old_bytes(source: NodeStatus, target: NodeStatus) -> int:
 # -- verdicts --------------------------------------------------------------------------------------
 
 
-def _shortage_of_source(observed: Observation, source: NodeStatus, target: int) -> Finding | None:
+def _check_source_space(observed: Observation, source: NodeStatus, target: int) -> Finding | None:
     """Return the failed rule if the source lacks space. Other rules refuse a target that has no other source than itself."""
-    needed = _needed_on_source(source, observed.status(target))
+    needed = _estimate_need_on_source(source, observed.status(target))
     free = source.free_bytes
     if source.node_id == target or free is None or free >= needed:
         return None
@@ -204,7 +204,7 @@ def _judge_target(target: NodeStatus | None, needed: int, with_reserve: int, *, 
         discardable_bytes = 0 if discards else old_bytes  # with `discards`, they count as free already
         return _space(False, measured, needed, _hint_for_target(target.node_id, needed - free, discardable_bytes))
     if free < with_reserve:
-        return _reserve_warning(measured, with_reserve)
+        return _warn_of_reserve(measured, with_reserve)
     return _space(True, measured, needed)
 
 
@@ -215,7 +215,7 @@ def _space(holds: bool, measured: str, needed: int, hint: Hint = "") -> Finding:
     return finding("space", holds, measured, f"at least {human_bytes(needed)}", hint=hint, overridable=True)
 
 
-def _reserve_warning(measured: str, with_reserve: int) -> Finding:
+def _warn_of_reserve(measured: str, with_reserve: int) -> Finding:
     measured += ", too little for the data and the reserve; puts are refused unless a quorum of the voters has space"
     return warning("space", measured, f"at least {human_bytes(with_reserve)}", overridable=True)
 

@@ -240,7 +240,7 @@ def _is_catching_up(observed: Observation, node: int) -> bool:
     return bool(why_catching_up(observed, node))
 
 
-def for_lagging(observed: Observation, nodes: Collection[int]) -> Advice:
+def advise_on_lagging(observed: Observation, nodes: Collection[int]) -> Advice:
     """Return what to do about nodes that have not caught up."""
     return TO_AWAIT_CATCH_UP if all(_is_catching_up(observed, node) for node in nodes) else see("doctor")
 
@@ -475,10 +475,10 @@ def _target_not_leader(observed: Observation, to: int) -> Finding:
     required = f"node {to} does not lead"
     if not observed.leads(to):
         return finding("target-not-leader", True, measured, required)
-    return finding("target-not-leader", False, measured, required, hint=_to_replace_leader(observed, to))
+    return finding("target-not-leader", False, measured, required, hint=_advise_other_leader(observed, to))
 
 
-def _to_replace_leader(observed: Observation, leader: int) -> Advice:
+def _advise_other_leader(observed: Observation, leader: int) -> Advice:
     successors = observed.up_without(leader)
     if not successors:
         return no_successor(observed).hint

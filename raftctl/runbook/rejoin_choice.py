@@ -31,7 +31,7 @@ from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.actions.reports.digest_wait import await_digests
 from raftctl.advice import Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, LockHolder
-from raftctl.checks.recovery_advice import for_lost_machine, for_needed_voter, has_lost_vote
+from raftctl.checks.recovery_advice import advise_on_lost_machine, for_needed_voter, has_lost_vote
 from raftctl.checks.rejoin_rules import rules_to_start
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow
@@ -348,7 +348,7 @@ class _StartFirst(Rejoin):
             cause.hint,
             Advice("if its log is damaged, start it with", serve_stopped),
             Advice("then", Command("rejoin-node", node, driver="http")),
-            for_lost_machine(run.client.observe(), node),
+            advise_on_lost_machine(run.client.observe(), node),
         )
         message = f"node {node} cannot be rebuilt, because it does not start: {cause.message}"
         return CtlError("refused", message, hint=hint, rule_ids=["identity"])

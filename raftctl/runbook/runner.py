@@ -36,7 +36,7 @@ from raftctl.actions.roles import check_role
 from raftctl.actions.settling import Settling, Starting
 from raftctl.advice import NO_ADVICE, Advice, Command, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, enforce, finding, refusal
-from raftctl.checks.recovery_advice import for_lost_machine
+from raftctl.checks.recovery_advice import advise_on_lost_machine
 from raftctl.checks.runs import command_of
 from raftctl.client.context_members import addresses_in
 from raftctl.client.unconfirmed_changes import operator_and_host
@@ -668,7 +668,7 @@ def _broken_tools(run: Run) -> list[Finding]:
     if not errors:
         return []
     measured = "; ".join(dict.fromkeys(error.message for error in errors))
-    replace = for_lost_machine(run.session.seen or _NOT_POLLED, run.runbook.node)
+    replace = advise_on_lost_machine(run.session.seen or _NOT_POLLED, run.runbook.node)
     hint = Advice(*(error.hint for error in errors), replace)
     return [finding("tools-work", False, measured, "every driver can do its work", hint=hint)]
 

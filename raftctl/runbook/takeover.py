@@ -41,10 +41,10 @@ from raftctl.checks.findings import (
     Finding,
     LockHolder,
     Verdict,
+    apply_relevant_overrides,
     finding,
     held_lock,
     unknown,
-    with_applicable_overrides,
     with_overrides,
 )
 from raftctl.checks.member_rules import no_lock
@@ -240,7 +240,7 @@ def _finishing_plan(
     return Plan(
         cluster=observed.cluster,
         what=printable(f"finish {what} on cluster {observed.cluster}"),
-        findings=with_applicable_overrides(findings, session.flags.override),
+        findings=apply_relevant_overrides(findings, session.flags.override),
         steps=sentences(remaining, undo=progress.undoing),
         notes=[printable(f"{holder.operator} started it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,

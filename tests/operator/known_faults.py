@@ -221,7 +221,7 @@ FAULTS = (
         "two damaged voters: rejoin-node --discard-old-data",
         "the hint of `rejoin-node` names an override, with which the only intact copy is deleted",
         ("checks.member_rules", "if not damaged or any(node in staying for node in intact):", "if True:"),
-        ("checks.member_rules", "source = source_for(observed, target)", "source = observed.leader"),
+        ("checks.member_rules", "source = find_source(observed, target)", "source = observed.leader"),
     ),
     fault(
         "incomplete_copy_counts_as_intact",
@@ -243,8 +243,12 @@ FAULTS = (
         4,
         "small disk for a minute: rejoin-node",
         "a rebuild gives up while the leader pauses after the node's earlier failures",
-        ("raft_engine.runtime.shipments", "PAUSE_MS: Final = (2000.0, 16_000.0)", "PAUSE_MS: Final = (2000.0, 60_000.0)"),
-        ("raft_engine.runtime.dispatcher", "self.shipments.end_pause(event.peer)", "pass"),
+        (
+            "raft_engine.runtime.snapshot_transfers",
+            "PAUSE_MS: Final = (2000.0, 16_000.0)",
+            "PAUSE_MS: Final = (2000.0, 60_000.0)",
+        ),
+        ("raft_engine.runtime.dispatcher", "self.transfers.end_pause(event.peer)", "pass"),
     ),
     fault(
         "discarded_log_is_no_space",

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raft_engine.runtime import shipments
+from raft_engine.runtime import snapshot_transfers
 from tests.server.node_cluster import Cluster
 from tests.steady_clock import steady_clock
 
@@ -12,7 +12,7 @@ __all__ = ["steady_clock"]
 @pytest.fixture
 async def behind(tmp_path, monkeypatch):
     """A cluster, and the number of its stopped follower, whose entries the others have purged."""
-    monkeypatch.setattr(shipments, "PAUSE_MS", (50.0, 50.0))
+    monkeypatch.setattr(snapshot_transfers, "PAUSE_MS", (50.0, 50.0))
     cluster = Cluster(tmp_path, 3, 0, install_snapshot_timeout_ms=200)
     await cluster.start()
     await cluster.put("a", b"1")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.runtime import shipments
+from raft_engine.runtime import snapshot_transfers
 from raft_engine.runtime.snapshot_pacing import Pace
 from raft_engine.storage.files import Files
 from tests.polling import until
@@ -31,11 +31,13 @@ async def assert_all_is_released(cluster):
 @pytest.fixture(params=STORAGE)
 async def cluster(request, tmp_path, monkeypatch):
     """A cluster with a purged log, whose leader sends its data in the given form."""
-    monkeypatch.setattr(shipments, "UNUSED_TIMEOUTS", 10**6)  # an ended transfer must not wait for its expiry
+    monkeypatch.setattr(snapshot_transfers, "UNUSED_TIMEOUTS", 10**6)  # an ended transfer must not wait for its expiry
     cluster = Cluster(tmp_path, 3, 0, STORAGE[request.param], snapshot_max_chunk_size_bytes=16384)
     if request.param == "rows":
-        prepare = shipments.Shipments._prepare
-        monkeypatch.setattr(shipments.Shipments, "_prepare", lambda self, target, *_: prepare(self, target, "", 0))
+        prepare = snapshot_transfers.SnapshotTransfers._prepare
+        monkeypatch.setattr(
+            snapshot_transfers.SnapshotTransfers, "_prepare", lambda self, target, *_: prepare(self, target, "", 0)
+        )
     await cluster.start()
     await replace_snapshots(cluster)
     yield cluster
@@ -61,7 +63,7 @@ async def test_a_rejected_transfer(cluster, monkeypatch):
     await cluster.start(follower)
     await until(lambda: cluster.nodes[follower].data_dir.snapshots.rejection)
     await cluster.stop(follower)
-    monkeypatch.setattr(shipments, "UNUSED_TIMEOUTS", 0)  # the leader may have begun another attempt
+    monkeypatch.setattr(snapshot_transfers, "UNUSED_TIMEOUTS", 0)  # the leader may have begun another attempt
     await assert_all_is_released(cluster)
 
 
@@ -77,7 +79,7 @@ async def test_an_interrupted_transfer(cluster, monkeypatch, end):
     if end == "the member is removed":
         await cluster.nodes[cluster.leader()].raft.change_membership(set(cluster.nodes), retain=False)
     else:
-        monkeypatch.setattr(shipments, "UNUSED_TIMEOUTS", 0)
+        monkeypatch.setattr(snapshot_transfers, "UNUSED_TIMEOUTS", 0)
     await assert_all_is_released(cluster)
 
 

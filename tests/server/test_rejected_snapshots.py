@@ -1,4 +1,4 @@
-"""A follower that needs the leader's state, and cannot take what it gets: runtime/shipments.py."""
+"""A follower that needs the leader's state, and cannot take what it gets: runtime/snapshot_transfers.py."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from raft_engine.errors import Damaged
 from raft_engine.kv.disk import disk_store
 from raft_engine.kv.disk.file_transfer import HeldDatabase
-from raft_engine.runtime import shipments
+from raft_engine.runtime import snapshot_transfers
 from raft_engine.storage import snapshot_files
 from raft_engine.storage.files import Files
 from tests.kv.database_files import execute
@@ -64,9 +64,11 @@ async def test_a_second_rejection_is_an_alarm_and_a_pause(behind, monkeypatch):
         raise Damaged("it is bent", path="it")
 
     cluster, follower = behind
-    paused, is_paused = [], shipments.Shipments._is_paused
-    monkeypatch.setattr(shipments, "PAUSE_MS", (3_600_000.0,) * 2)
-    monkeypatch.setattr(shipments.Shipments, "_is_paused", lambda *both: paused.append(is_paused(*both)) or paused[-1])
+    paused, is_paused = [], snapshot_transfers.SnapshotTransfers._is_paused
+    monkeypatch.setattr(snapshot_transfers, "PAUSE_MS", (3_600_000.0,) * 2)
+    monkeypatch.setattr(
+        snapshot_transfers.SnapshotTransfers, "_is_paused", lambda *both: paused.append(is_paused(*both)) or paused[-1]
+    )
     monkeypatch.setattr("raft_engine.kv.disk.disk_store.check_database", refuse)
     monkeypatch.setattr(snapshot_files, "check_snapshot", refuse)
     await cluster.start(follower)
@@ -77,9 +79,11 @@ async def test_a_second_rejection_is_an_alarm_and_a_pause(behind, monkeypatch):
 
 async def test_a_node_that_returns_does_not_wait_for_the_pause_of_its_earlier_failures(behind, monkeypatch):
     cluster, follower = behind
-    paused, is_paused = [], shipments.Shipments._is_paused
-    monkeypatch.setattr(shipments, "PAUSE_MS", (3_600_000.0,) * 2)
-    monkeypatch.setattr(shipments.Shipments, "_is_paused", lambda *both: paused.append(is_paused(*both)) or paused[-1])
+    paused, is_paused = [], snapshot_transfers.SnapshotTransfers._is_paused
+    monkeypatch.setattr(snapshot_transfers, "PAUSE_MS", (3_600_000.0,) * 2)
+    monkeypatch.setattr(
+        snapshot_transfers.SnapshotTransfers, "_is_paused", lambda *both: paused.append(is_paused(*both)) or paused[-1]
+    )
     with monkeypatch.context() as full:
         full.setattr(Files, "free_bytes", lambda _, path: 1000 if f"n{follower}" in path.parts else 10**10)
         await cluster.start(follower)

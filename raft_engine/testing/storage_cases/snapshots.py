@@ -237,12 +237,12 @@ def check_a_snapshot_that_is_being_read_outlives_its_replacement(snapshots: Snap
 def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     expected = snapshots.read_chunk(meta, 0, meta.size_bytes)
-    with closing(StoredSnapshot(snapshots, meta)) as transfer, ThreadPoolExecutor(1) as shipper:
+    with closing(StoredSnapshot(snapshots, meta)) as transfer, ThreadPoolExecutor(1) as sender:
         transfer.read(0, 1)  # begin the transfer, so that the store keeps the snapshot when it is replaced
-        shipping = shipper.submit(lambda: [transfer.read(offset, 100) for offset in range(0, meta.size_bytes, 100)])
+        sending = sender.submit(lambda: [transfer.read(offset, 100) for offset in range(0, meta.size_bytes, 100)])
         snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
-    shipped = shipping.result()
-    assert b"".join(shipped) == expected
+    sent = sending.result()
+    assert b"".join(sent) == expected
 
 
 def check_a_snapshot_goes_from_one_store_to_another(open_source: OpenSnapshots, open_target: OpenSnapshots) -> None:

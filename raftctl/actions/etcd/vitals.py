@@ -12,7 +12,7 @@ from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.tls import read_credentials
 from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.checks.etcd.doctor import is_nearly_full
-from raftctl.checks.etcd.hashes import is_in_doubt, is_worth_hashing, outvoted
+from raftctl.checks.etcd.hashes import find_outvoted, is_in_doubt, is_worth_hashing
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.http_types import Tls
 from raftctl.client.listening import accepts_connections
@@ -84,7 +84,7 @@ def _peer_urls(session: Session, nodes: Sequence[int]) -> dict[int, PeerUrl]:
 
 def _only_differing(observed: Observation, hashes: dict[int, str]) -> int | None:
     """Return the member whose hash differs from that of a majority, if there is exactly one."""
-    differing = outvoted(observed, hashes)
+    differing = find_outvoted(observed, hashes)
     return differing[0] if len(differing) == 1 else None
 
 

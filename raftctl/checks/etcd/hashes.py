@@ -43,7 +43,7 @@ def agreeing(observed: Observation, hashes: Mapping[int, str]) -> list[int]:
     return [node for node, digest in hashes.items() if counts[digest] >= majority(len(observed.membership.voters))]
 
 
-def outvoted(observed: Observation, hashes: Mapping[int, str]) -> list[int]:
+def find_outvoted(observed: Observation, hashes: Mapping[int, str]) -> list[int]:
     """Return the members whose hash differs from the hash that a majority of all voters has, if there is such a hash."""
     confirmed = agreeing(observed, hashes)
     return [node for node in hashes if node not in confirmed] if confirmed else []

@@ -55,7 +55,7 @@ def restore(
         restore_etcd(session, file, member or [], driver=driver, program=etcdutl, bump=bump_revision or BUMP)
         return
     if file is None or not member:
-        raise _missing(session, file)
+        raise _explain_missing(session, file)
     require_file(file)
     choose_context(session, urls_of(member))
     members = ask_members(session, member)
@@ -83,17 +83,17 @@ def _require_one_source(file: Path | None, *, from_survivor: bool) -> None:
         raise usage("pass either a snapshot file or --from-survivor", hint)
 
 
-def _missing(session: Session, file: Path | None) -> CtlError:
+def _explain_missing(session: Session, file: Path | None) -> CtlError:
     """Return the error for a command without a file or without members. Its hint names all nodes, if they are known."""
     into_running = Advice("for a running cluster", Command("backup restore-keys", help=True))
-    if urls := _endpoints_without_data(session, cluster_id=""):
+    if urls := _find_endpoints_without_data(session, cluster_id=""):
         onto_empty = Advice("to restore on all nodes", Command("backup restore", file or FILE, member=urls))
     else:
         onto_empty = Advice("for empty nodes, name each node", Command("backup restore", file or FILE, member=[URL] * 3))
     return usage("missing argument FILE" if file is None else "missing option --member", Advice(onto_empty, into_running))
 
 
-def _endpoints_without_data(session: Session, cluster_id: str) -> list[str]:
+def _find_endpoints_without_data(session: Session, cluster_id: str) -> list[str]:
     """Return the URLs of the empty nodes among the endpoints, and the endpoints that give no status.
 
     The list is empty if no empty node answers, or if a node belongs to another cluster than `cluster_id`. An empty node
@@ -132,7 +132,7 @@ def _show_new_cluster(session: Session, plan: RestorePlan, voters: Sequence[int]
     state = "was already created from the backup" if plan.has_begun else "was created from the backup"
     view: list[Part] = [f"cluster {printable(plan.cluster)} ({plan.cluster_id[:8]}) of {node_list(voters)} {state}"]
     if len(voters) == 1:
-        others = _endpoints_without_data(session, plan.cluster_id) or [HOST, HOST]
+        others = _find_endpoints_without_data(session, plan.cluster_id) or [HOST, HOST]
         view.append(Advice("it tolerates no failure until it has more voters", Command("member add", *others, voter=True)))
     data = {
         "cluster": plan.cluster,

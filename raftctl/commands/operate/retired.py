@@ -11,7 +11,7 @@ from raftctl.actions.perform import approve
 from raftctl.actions.reports.node_reports import Reports
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, finding, unknown
-from raftctl.checks.member_rules import intact_copy
+from raftctl.checks.member_rules import check_intact_copy
 from raftctl.cluster.models import Retired
 from raftctl.cluster.observation import Observation
 from raftctl.commands.options import OnlyNodeOption, argument
@@ -110,7 +110,7 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
     """Return the rules that the whole cluster must meet. Each node decides itself whether an undo still needs
     a directory.
     """
-    return [_voters_are_up(observed), *intact_copy(observed, leaving=()), _no_unfinished_run(session, observed)]
+    return [_voters_are_up(observed), *check_intact_copy(observed, leaving=()), _no_unfinished_run(session, observed)]
 
 
 def _voters_are_up(observed: Observation) -> Finding:

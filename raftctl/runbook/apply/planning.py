@@ -28,7 +28,7 @@ from raft_engine.common.installer.machine import Report
 from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.settings.token_lines import TokenLine
 from raftctl.advice import NODE, Advice, Command, Hint
-from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_applicable_overrides
+from raftctl.checks.findings import Finding, LockHolder, apply_relevant_overrides, finding, refusal
 from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering
 from raftctl.checks.trigger_rules import ended_drains
 from raftctl.cluster.observation import NO_NODE, Observation
@@ -487,7 +487,7 @@ def _with_hint(found: Finding, rule: str, hint: Advice) -> Finding:
 
 def _would_refuse(session: Session, rules: Sequence[Finding]) -> bool:
     """Return whether these rules refuse the run once the operator's `--override` options are applied."""
-    return bool(refusal(with_applicable_overrides(rules, session.flags.override), ""))
+    return bool(refusal(apply_relevant_overrides(rules, session.flags.override), ""))
 
 
 def _overridden_restart_rules(session: Session, observed: Observation) -> list[Finding]:

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from raftctl.actions.membership import ask_joining, space_to_join
+from raftctl.actions.membership import ask_joining, check_space_to_join
 from raftctl.advice import Advice, Command, EngineCommand, Labelled, Placeholder
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import no_lock, one_leader
@@ -184,7 +184,7 @@ class FinishRecovery(Runbook):
             if member is not None and member.raft != named.raft:
                 measured = printable(f"node {node} is already a member at {member.raft}, so {named.raft} is ignored")
                 yield warning("addresses", measured, "an unused id for each new node")
-            if (space := space_to_join(session, observed, node, named)).verdict is not Verdict.OK:
+            if (space := check_space_to_join(session, observed, node, named)).verdict is not Verdict.OK:
                 yield space.as_warning()  # a recovery continues with the machines that there are
 
     def _pin_context(self, run: Run) -> str:

@@ -39,7 +39,7 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
 from raftctl.checks.limits import tolerates
-from raftctl.checks.member_rules import intact_copy, tolerance_left
+from raftctl.checks.member_rules import check_intact_copy, tolerance_left
 from raftctl.checks.rejoin_rules import comparable, quorum_stays, rejoin_rules, wipe_rules
 from raftctl.checks.space_rules import enough_space
 from raftctl.cluster.models import BarrierReply, LogId, NodeStatus, RetiredList, index_of
@@ -178,7 +178,7 @@ class Rebuild(Runbook):
         node = self._target
         if observed.status(node) is None or enough_space(observed, node).verdict is Verdict.OK:
             return None
-        return wipe.discardable_bytes(session, node)
+        return wipe.measure_discardable_bytes(session, node)
 
     @property
     def _discarding(self) -> list[str]:
@@ -435,7 +435,7 @@ class Rejoin(Rebuild):
     def _rules_to_discard(self, _run: Run, observed: Observation) -> list[Finding]:
         """Return the rules for deleting the old data. Once that has begun, only damage is a reason not to finish the run."""
         node = self._target
-        return intact_copy(observed, [node]) if self.state.discarded else wipe_rules(observed, node)
+        return check_intact_copy(observed, [node]) if self.state.discarded else wipe_rules(observed, node)
 
     def _is_wiped(self, run: Run, status: NodeStatus | None) -> bool:
         """Return whether the node shows this run's wipe: it recovers up to the barrier, or runs with new retired data."""

@@ -26,7 +26,7 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.limits import tolerates
-from raftctl.checks.member_rules import intact_copy, quorum_without_target, tolerance_left
+from raftctl.checks.member_rules import check_intact_copy, quorum_without_target, tolerance_left
 from raftctl.checks.recovery_advice import has_lost_vote, must_retire
 from raftctl.checks.rejoin_rules import blank_rules, comparable, quorum_stays
 from raftctl.cluster.models import index_of
@@ -232,7 +232,7 @@ class RejoinBlank(Rebuild):
         return findings
 
     def _rules_to_discard(self, _run: Run, observed: Observation) -> list[Finding]:
-        return [quorum_without_target(observed, self._target), *intact_copy(observed, [self._target])]
+        return [quorum_without_target(observed, self._target), *check_intact_copy(observed, [self._target])]
 
     def _retire(self, run: Run) -> str:
         node = self._target

@@ -17,12 +17,12 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.actions.membership import space_to_join
+from raftctl.actions.membership import check_space_to_join
 from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
+    check_intact_copy,
     config_settled,
-    intact_copy,
     no_lock,
     no_other_recovering,
     one_leader,
@@ -148,8 +148,8 @@ class ReplaceNode(Runbook):
             others_healthy(observed, old),
             no_other_recovering(observed, old),
             quorum_without_target(observed, old),
-            *intact_copy(observed, [old]),
-            space_to_join(session, observed, self.params.new, self.params.address),
+            *check_intact_copy(observed, [old]),
+            check_space_to_join(session, observed, self.params.new, self.params.address),
             no_lock(observed, NO_NODE, lock_holder),
         ]
 
@@ -216,7 +216,7 @@ class ReplaceNode(Runbook):
         voters = observed.membership.voters
         if new in voters:
             return []
-        return [voters_have_quorum(observed, {*voters, new} - {old}), *intact_copy(observed, [old])]
+        return [voters_have_quorum(observed, {*voters, new} - {old}), *check_intact_copy(observed, [old])]
 
     def _replace(self, run: Run) -> str:
         old = self.params.old

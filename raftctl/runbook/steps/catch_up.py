@@ -197,8 +197,8 @@ def wait_for_learner(run: Run, node: int, limit: Limit) -> str:
     return ""
 
 
-def why_copy_is_outdated(leader: NodeStatus, source: int, index: int) -> str:
-    """Return the change of the cluster that has spoiled an early copy of `source` at an entry, or an empty string."""
+def explain_outdated_copy(leader: NodeStatus, source: int, index: int) -> str:
+    """Return the change of the cluster that has outdated an early copy of `source` at an entry, or an empty string."""
     if leader.node_id != source:
         return f"node {leader.node_id} has become the leader"
     if index_of(leader.purged) > index:
@@ -215,7 +215,7 @@ def _note_unused_copy(run: Run, observed: Observation, target: int) -> None:
         return
     has_installed_copy = index_of(replication.matching) >= run.copied_upto
     if not has_installed_copy and 0 < replication.snapshot_sent_bytes < replication.snapshot_size_bytes:
-        why = why_copy_is_outdated(observed.leader, run.copied_from, run.copied_upto)
+        why = explain_outdated_copy(observed.leader, run.copied_from, run.copied_upto)
         why = why or f"the leader has released its file, or node {target} has discarded the copy, which its log would say"
         run.note(f"the early copy is not used, so the leader sends its data again: {why}")
         run.copied_upto = None

@@ -24,7 +24,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
-from raftctl.runbook.steps.catch_up import STALL_S, Limit, is_snapshot_being_read, why_copy_is_outdated
+from raftctl.runbook.steps.catch_up import STALL_S, Limit, explain_outdated_copy, is_snapshot_being_read
 from raftctl.runbook.steps.goal import leader_of, retry_on_leader_change
 from raftctl.text import human_bytes, human_seconds
 
@@ -233,4 +233,4 @@ class EarlyCopy:
 
     def _why_overtaken(self, leader: NodeStatus) -> str:
         assert self._index is not None
-        return why_copy_is_outdated(leader, self._source, self._index)
+        return explain_outdated_copy(leader, self._source, self._index)

@@ -272,7 +272,7 @@ def recovers(status: NodeStatus, order: WipeOrder) -> bool:
     return status.recovering is not None and status.recovering.until == order.recover_until
 
 
-def discardable_bytes(session: Session, target: int) -> int | None:
+def measure_discardable_bytes(session: Session, target: int) -> int | None:
     """Return the space that a wipe and `discard_retired` would free together, or None if the node does not measure it."""
     space = session.engine.space([target])[target]
     if isinstance(space, CtlError):

@@ -134,7 +134,7 @@ class FileRunbook(Runbook):
             if file_step.do == "restart":
                 restarted += nodes
             elif file_step.do == "snapshot":
-                purging |= {*nodes} - self._nodes_that_keep_log(observed, nodes_of_steps, number)
+                purging |= {*nodes} - self._find_nodes_that_keep_log(observed, nodes_of_steps, number)
         purge_note = f"a snapshot starts the automatic purge of {node_list(sorted(purging))}, which no `upto` limits"
         return Plan(
             what=f"run {self._file.name} on cluster {observed.cluster}",
@@ -156,7 +156,9 @@ class FileRunbook(Runbook):
             ),
         )
 
-    def _nodes_that_keep_log(self, observed: Observation, nodes_of_steps: Sequence[Sequence[int]], number: int) -> set[int]:
+    def _find_nodes_that_keep_log(
+        self, observed: Observation, nodes_of_steps: Sequence[Sequence[int]], number: int
+    ) -> set[int]:
         """Return the nodes that leave out the automatic purge after step `number`, so that a later purge ends at its `upto`."""
         later_steps = zip(self._file.steps[number:], nodes_of_steps[number:], strict=True)
         purged_later = {node for file_step, nodes in later_steps if file_step.do == "purge-log" for node in nodes}
@@ -309,7 +311,7 @@ class FileRunbook(Runbook):
             case "heartbeat":
                 return triggers.heartbeat(run.session, observed)
             case "snapshot":
-                keep_log = node in self._nodes_that_keep_log(observed, self.state.nodes, number)
+                keep_log = node in self._find_nodes_that_keep_log(observed, self.state.nodes, number)
                 return triggers.snapshot(run.session, observed, node, keep_log=keep_log)
             case "elect":
                 return election.elect(run.session, observed, node, pre_vote=True)

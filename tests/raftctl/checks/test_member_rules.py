@@ -9,8 +9,8 @@ from raftctl.advice import Command
 from raftctl.checks.findings import LockHolder
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.member_rules import (
+    check_intact_copy,
     config_settled,
-    intact_copy,
     no_lock,
     no_other_recovering,
     one_leader,
@@ -21,11 +21,11 @@ from raftctl.checks.member_rules import (
     voters_up_without,
 )
 from raftctl.checks.space_rules import (
+    check_space_on_new_member,
     enough_space,
     fits_only_without_old_data,
     space_after_purge,
     space_for_fewer_voters,
-    space_on_new_member,
 )
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import log_id
@@ -267,14 +267,14 @@ PURGED = {"purged": log_id(50)}
     },
 )
 def test_no_copy_is_given_up_without_another_intact_voter(observed, leaving, advised):
-    (found,) = intact_copy(observed, leaving)
+    (found,) = check_intact_copy(observed, leaving)
     assert (found.verdict, found.overridable, commands(found)) == ("fail", False, advised)
     assert ("Every copy is damaged" in found.hint) == (not advised)
 
 
 @pytest.mark.parametrize("damaged", [(), (1,), (1, 3)])
 def test_one_intact_voter_is_enough(damaged):
-    assert intact_copy(poll(own=dict.fromkeys(damaged, DAMAGED)), [3]) == []
+    assert check_intact_copy(poll(own=dict.fromkeys(damaged, DAMAGED)), [3]) == []
 
 
 FILE = 900 * MIB
@@ -491,19 +491,19 @@ def test_a_new_member_needs_space_for_the_data_and_should_have_its_reserve(free,
     own = {1: CHECKPOINT | {"kv": STORE, "version": "0.4.0"}, 4: new}
     with_learner = poll(learners=1, own=own, replication={4: {"state": flow or "probe"}})
     observed = with_learner if flow else poll(own=own)
-    assert space_on_new_member(observed, with_learner.status(4)).verdict == verdict
+    assert check_space_on_new_member(observed, with_learner.status(4)).verdict == verdict
 
 
 @pytest.mark.parametrize(("free", "verdict"), [(FILE, "ok"), (STORE["bytes"], "fail")])
 def test_a_new_member_with_the_store_in_memory_needs_space_only_for_a_snapshot(free, verdict):
     own = {1: CHECKPOINT | {"kv": STORE, "version": "0.8.0"}, 4: {"free_bytes": free, "kv": {}, "version": "0.8.0"}}
-    assert space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
+    assert check_space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
 
 
 @pytest.mark.parametrize(("free", "verdict"), [(2 * ROWS, "warn"), (2 * ROWS - 1, "fail")])
 def test_unused_pages_of_the_leader_refuse_no_member_that_gets_rows(free, verdict):
     own = {1: {"kv": STORE, "version": "0.8.0"}, 4: {"free_bytes": free, "kv": {"file_bytes": 28672}, "version": "0.8.0"}}
-    assert space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
+    assert check_space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
 
 
 def test_without_a_leader_the_target_needs_the_reserve_whatever_it_discards():

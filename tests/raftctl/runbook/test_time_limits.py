@@ -10,7 +10,7 @@ from raft_engine.core.election_backoff import ROUND_FACTOR_MAX
 from raft_engine.core.ticking import QUORUM_SILENCE_FACTOR
 from raft_engine.kv.disk import reserved_file
 from raft_engine.lifecycle import copied_directory, early_copy, lost_snapshot, retries
-from raft_engine.runtime import shipments
+from raft_engine.runtime import snapshot_transfers
 from raft_engine.server import certificate_watch, file_watch
 from raft_engine.transport import copy_stream, dialing
 from raftctl import deadline
@@ -29,7 +29,7 @@ ELECTION_S = (QUORUM_SILENCE_FACTOR + ROUND_FACTOR_MAX) * CONFIG.election_timeou
 NEXT_CHUNK_S = CONFIG.install_snapshot_timeout_ms / 1000
 
 LIMITS_AND_PAUSES = {
-    "a catch-up, after failed transfers": (catch_up.STALL_S, shipments.PAUSE_MS[1] / 1000 + NEXT_CHUNK_S),
+    "a catch-up, after failed transfers": (catch_up.STALL_S, snapshot_transfers.PAUSE_MS[1] / 1000 + NEXT_CHUNK_S),
     "a catch-up, after a lost snapshot": (catch_up.STALL_S, lost_snapshot.PAUSE_MAX_S + NEXT_CHUNK_S),
     "a catch-up, across an election": (catch_up.STALL_S, ELECTION_S + RECONNECT_S),
     "an early copy over a silent link": (catch_up.STALL_S, copy_stream.CONNECT_S + copy_stream.SILENCE_S),

@@ -1,8 +1,8 @@
-"""Decides whether all code that could read an attribute is *in view*.
+"""Decides whether all code that could read an attribute is analysed.
 
-In view are the functions of the class, and the plain global functions that they call as `function(self, …)`. Other code can
-read an attribute only if it gets the object. So this file does not look for such code, but for any way in which the object
-*escapes* from any function that is in view:
+The analysis covers the functions of the class, and the plain global functions that they call as `function(self, …)`. Other
+code can read an attribute only if it gets the object. So this file does not look for such code, but for any way in which
+the object escapes from an analysed function:
 
     rule.apply(self), vars(self), me = self     `self` is used other than as `self.name` or `super().name`.
     self.__dict__, self.look(read)              A member of Python or of the engine exposes all attributes.
@@ -21,9 +21,9 @@ from typing import Any, Final
 from raft_engine.recipes.definition.calls import Method
 from raft_engine.recipes.definition.influence.instructions import (
     Access,
-    accesses,
     attribute_names,
-    global_names,
+    find_accesses,
+    find_global_names,
     nested_code,
 )
 from raft_engine.recipes.definition.influence.subject import Subject
@@ -44,62 +44,64 @@ _COMPREHENSIONS: Final = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>")
 
 
 def escapes(subject: Subject) -> bool:
-    """Return whether code that is out of view may get the object."""
+    """Return whether code that is not analysed may get the object."""
     cls = type(subject.machine)
     members = application_members(cls)
     if any(member is not None for name in _INTERCEPTING for member in members.get(name, ())):
         return True
     if inspect.isdatadescriptor(inspect.getattr_static(cls, subject.name, None)):
         return True
-    if any(_exposes_object(callee, cls) for callee in reached(cls, members.keys() - _ANNOTATIONS)):
+    if any(_exposes_object(callee, cls) for callee in find_reached(cls, members.keys() - _ANNOTATIONS)):
         return True
 
     # The closures and bound methods of a command are examined with it. Those of other code may reach any command.
-    called = reached(cls, (name for name in members if any(isinstance(member, Method) for member in members[name])))
-    uncalled = [name for name in members if any(callee not in called for callee in _callees(members, name))]
-    if any(_binds_object(function, members) for function in reached(cls, ["__init__", *uncalled])):
+    called = find_reached(cls, (name for name in members if any(isinstance(member, Method) for member in members[name])))
+    uncalled = [name for name in members if any(callee not in called for callee in _find_callees(members, name))]
+    if any(_binds_object(function, members) for function in find_reached(cls, ["__init__", *uncalled])):
         return True
 
     # Code outside the class may have given the object to a helper.
-    used = {access.name for function in called for access in accesses_to_self(function)}
+    used = {access.name for function in called for access in find_accesses_to_self(function)}
     return any(_holds(value, subject.machine) for name, value in subject.unstored.items() if name in used)
 
 
-def reached(cls: type, names: Iterable[str]) -> list[Any]:
+def find_reached(cls: type, names: Iterable[str]) -> list[Any]:
     """Return all that gets the object when these members are used, directly or in turn. Unless it `escapes`, all are functions."""
     members = application_members(cls)
-    found = [callee for name in names for callee in _callees(members, name)]
+    found = [callee for name in names for callee in _find_callees(members, name)]
     for caller in found:  # the list grows during the loop
-        for access in accesses_to_self(caller):
-            callees = [caller.__globals__.get(access.receiver)] if access.kind == "pass" else _callees(members, access.name)
+        for access in find_accesses_to_self(caller):
+            callees = (
+                [caller.__globals__.get(access.receiver)] if access.kind == "pass" else _find_callees(members, access.name)
+            )
             found += [callee for callee in callees if callee not in found]
     return found
 
 
-def engine_hooks(cls: type) -> list[str]:
+def list_engine_hooks(cls: type) -> list[str]:
     """Return the names of the engine's members. The engine may run an override of one with any command."""
     bases = [base for base in cls.__mro__ if base.__module__.startswith("raft_engine.")]
     return [name for base in bases for name in vars(base) if name != "__init__"]
 
 
-def accesses_to_self(callee: object) -> list[Access]:
+def find_accesses_to_self(callee: object) -> list[Access]:
     """Return what a callee does with the object. If it is no plain function, it may do anything."""
-    if isinstance(callee, FunctionType) and self_name(callee):
-        return accesses(callee.__code__, self_name(callee))
+    if isinstance(callee, FunctionType) and get_self_name(callee):
+        return find_accesses(callee.__code__, get_self_name(callee))
     return [Access("escape")]
 
 
-def self_name(function: FunctionType) -> str:
+def get_self_name(function: FunctionType) -> str:
     """Return the parameter that gets the object, or an empty string if it arrives in `*args`."""
     return function.__code__.co_varnames[0] if function.__code__.co_argcount else ""
 
 
-def _callees(members: dict[str, list[Any]], name: str) -> list[Any]:
+def _find_callees(members: dict[str, list[Any]], name: str) -> list[Any]:
     """Return all that gets the object when a member is used, for each definition of its name."""
-    return [callee for member in members.get(name, ()) for part in _parts(member) for callee in _with_wrapped(part)]
+    return [callee for member in members.get(name, ()) for part in _split_member(member) for callee in _add_wrapped(part)]
 
 
-def _parts(member: Any) -> list[Any]:
+def _split_member(member: Any) -> list[Any]:
     """Return the functions of a member. A descriptor of an unknown kind stands for itself."""
     kind = type(member)
     if isinstance(member, Method):
@@ -112,17 +114,17 @@ def _parts(member: Any) -> list[Any]:
     return [member] if is_descriptor and kind not in _WITHOUT_OBJECT else []
 
 
-def _with_wrapped(callee: Any) -> list[Any]:
-    return [callee, *_with_wrapped(callee.__wrapped__)] if hasattr(callee, "__wrapped__") else [callee]
+def _add_wrapped(callee: Any) -> list[Any]:
+    return [callee, *_add_wrapped(callee.__wrapped__)] if hasattr(callee, "__wrapped__") else [callee]
 
 
 def _exposes_object(callee: Any, cls: type) -> bool:
     """Return whether something that gets the object may let other code read its attributes."""
-    if any(access.kind == "escape" or _exposes_attributes(access.name) for access in accesses_to_self(callee)):
+    if any(access.kind == "escape" or _exposes_attributes(access.name) for access in find_accesses_to_self(callee)):
         return True
     if attribute_names(callee.__code__) & _REFLECTING_ATTRIBUTES:
         return True
-    names = global_names(callee.__code__)
+    names = find_global_names(callee.__code__)
     return any(name in _REFLECTING_FUNCTIONS or type(callee.__globals__.get(name)) is cls for name in names)
 
 
@@ -136,9 +138,9 @@ def _exposes_attributes(name: str) -> bool:
 def _binds_object(function: FunctionType, members: dict[str, list[Any]]) -> bool:
     """Return whether a function makes a closure over `self`, or takes a method without calling it at once."""
     inner = [code for code in nested_code(function.__code__) if code.co_name not in _COMPREHENSIONS]
-    if any(self_name(function) in code.co_freevars for code in inner):
+    if any(get_self_name(function) in code.co_freevars for code in inner):
         return True
-    taken = {access.name for access in accesses_to_self(function) if access.kind == "load"}
+    taken = {access.name for access in find_accesses_to_self(function) if access.kind == "load"}
     taken.discard("__init__")  # `super().__init__(**options)` is compiled like a method that is taken
     return any(isinstance(member, FunctionType | Method) for name in taken for member in members.get(name, ()))
 

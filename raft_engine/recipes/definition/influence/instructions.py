@@ -141,7 +141,7 @@ def attribute_names(code: CodeType) -> frozenset[str]:
 
 
 @functools.lru_cache(maxsize=1024)
-def global_names(code: CodeType) -> frozenset[str]:
+def find_global_names(code: CodeType) -> frozenset[str]:
     """Return the global names that a function and its inner functions read."""
     return frozenset(
         one.argval for inner in nested_code(code) for one in _instructions(inner) if one.opname == "LOAD_GLOBAL"
@@ -149,26 +149,28 @@ def global_names(code: CodeType) -> frozenset[str]:
 
 
 @functools.lru_cache(maxsize=4096)
-def accesses(code: CodeType, variable: str) -> list[Access]:
+def find_accesses(code: CodeType, variable: str) -> list[Access]:
     """Return how a function and its inner functions use the object in a variable, directly or through `super()`.
 
     Unlike `translate`, this takes any function. An unlisted instruction that names the variable counts as an escape.
     """
     found = []
     for inner in nested_code(code):
-        instructions = [*_with_single_variables(inner)]
+        instructions = [*_split_variable_instructions(inner)]
         for at, one in enumerate(instructions):
             if (one.opname, one.argval) == ("load", variable):
-                found.append(_access(instructions[at - 1], instructions[at + 1 :]))
+                found.append(_classify_access(instructions[at - 1], instructions[at + 1 :]))
             elif (one.opname, one.argval) == ("LOAD_GLOBAL", "super") and instructions[at + 1].argval != "__class__":
                 is_called = instructions[at + 1].opname == "CALL"
-                found.append(_access(instructions[at + 1], instructions[at + 2 :]) if is_called else Access("escape"))
-            elif one.opcode in (*dis.haslocal, *dis.hasfree) and variable in _variables(one):
+                found.append(
+                    _classify_access(instructions[at + 1], instructions[at + 2 :]) if is_called else Access("escape")
+                )
+            elif one.opcode in (*dis.haslocal, *dis.hasfree) and variable in _list_variables(one):
                 found.append(Access("escape"))
     return found
 
 
-def _with_single_variables(code: CodeType) -> Iterator[dis.Instruction]:
+def _split_variable_instructions(code: CodeType) -> Iterator[dis.Instruction]:
     """Yield the instructions with one "load" or "store" for each variable, and without those that only set up a closure."""
     for one in _instructions(code):
         if steps := _on_variables(one):
@@ -180,7 +182,7 @@ def _with_single_variables(code: CodeType) -> Iterator[dis.Instruction]:
             yield one
 
 
-def _access(previous: dis.Instruction, following: list[dis.Instruction]) -> Access:
+def _classify_access(previous: dis.Instruction, following: list[dis.Instruction]) -> Access:
     """Return what happens to an object that is loaded between these instructions."""
     one = following[0]
     if (one.opname, one.arg) == ("COPY", 1) and following[1].opname == "LOAD_ATTR":  # as in `self.count += 1`
@@ -280,10 +282,10 @@ def _in_context(code: CodeType, instructions: list[dis.Instruction], at: int) ->
 
 def _on_variables(one: dis.Instruction) -> list[Step]:
     actions = _ON_VARIABLES.get(one.opname, ())
-    return [Step(action, int(action == "store"), name) for action, name in zip(actions, _variables(one), strict=False)]
+    return [Step(action, int(action == "store"), name) for action, name in zip(actions, _list_variables(one), strict=False)]
 
 
-def _variables(one: dis.Instruction) -> tuple[Any, ...]:
+def _list_variables(one: dis.Instruction) -> tuple[Any, ...]:
     return one.argval if isinstance(one.argval, tuple) else (one.argval,)
 
 

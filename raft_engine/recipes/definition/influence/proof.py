@@ -9,7 +9,7 @@ Only a harmless attribute can go or return in one deploy (versions/removing.py, 
 the data, so whatever no rule covers is not proved. No verdict is part of an id. **This package is frozen**: a fault in it is
 mended by removing a rule, and never by adding one.
 
-While a command visibly uses the attribute, nothing is proved unless all code that could read it is in view (escapes.py).
+While a command visibly uses the attribute, nothing is proved unless all code that could read it is analysed (escapes.py).
 An attribute that no command visibly uses counts as harmless in every class, so that its retirement can end.
 
 **Method.** This is an analysis of information flow by abstract interpretation. It reads bytecode, because a deploy may
@@ -38,7 +38,13 @@ from types import FunctionType
 from typing import Any, is_typeddict
 
 from raft_engine.recipes.definition.influence import static_types as types
-from raft_engine.recipes.definition.influence.escapes import accesses_to_self, engine_hooks, escapes, reached, self_name
+from raft_engine.recipes.definition.influence.escapes import (
+    escapes,
+    find_accesses_to_self,
+    find_reached,
+    get_self_name,
+    list_engine_hooks,
+)
 from raft_engine.recipes.definition.influence.flow import examine
 from raft_engine.recipes.definition.influence.frames import Value
 from raft_engine.recipes.definition.influence.graph import graph_of
@@ -70,12 +76,12 @@ def _is_visibly_used(subject: Subject, commands: Collection[str]) -> bool:
     """
     cls = subject.machine.__class__
     uses = used_by_commands(cls, deep=True)
-    functions = [*filter(inspect.isfunction, reached(cls, commands))]
+    functions = [*filter(inspect.isfunction, find_reached(cls, commands))]
     if subject.name in uses.loaded | uses.assigned or any(_names(function, subject.name) for function in functions):
         return True
-    in_init = reached(cls, ["__init__"])
-    after_init = [function for function in reached(cls, application_members(cls)) if function not in in_init]
-    if any(Access("change", subject.name) in accesses_to_self(function) for function in after_init):
+    in_init = find_reached(cls, ["__init__"])
+    after_init = [function for function in find_reached(cls, application_members(cls)) if function not in in_init]
+    if any(Access("change", subject.name) in find_accesses_to_self(function) for function in after_init):
         return True
     with_name = [function for function in functions if subject.name in attribute_names(function.__code__)]
     return any(_examine_apart(subject, function).uses_attribute for function in with_name)  # as after `me = self`
@@ -83,14 +89,14 @@ def _is_visibly_used(subject: Subject, commands: Collection[str]) -> bool:
 
 def _is_shared_by_init(subject: Subject) -> bool:
     """Return whether `__init__` may hand the attribute's value to other data, through which a command could read it."""
-    functions = reached(type(subject.machine), ["__init__"])
-    readers = [function for function in functions if Access("load", subject.name) in accesses_to_self(function)]
+    functions = find_reached(type(subject.machine), ["__init__"])
+    readers = [function for function in functions if Access("load", subject.name) in find_accesses_to_self(function)]
     return any(_examine_apart(subject, function).is_unproved for function in readers)
 
 
 def _is_harmless(subject: Subject, command: str) -> bool:
     cls = type(subject.machine)
-    functions = reached(cls, [command, *engine_hooks(cls)])
+    functions = find_reached(cls, [command, *list_engine_hooks(cls)])
     calls_itself = any(_names(function, command) for function in functions)
     entry = None if calls_itself else getattr(inspect.getattr_static(cls, command, None), "method", None)
     users = [function for function in functions if _names(function, subject.name)]
@@ -102,7 +108,7 @@ def _is_harmless(subject: Subject, command: str) -> bool:
 
 
 def _names(function: FunctionType, name: str) -> bool:
-    return any(access.name == name for access in accesses_to_self(function))
+    return any(access.name == name for access in find_accesses_to_self(function))
 
 
 def _examine_apart(subject: Subject, function: FunctionType) -> Findings:
@@ -128,8 +134,8 @@ def _parameters(function: FunctionType, *, is_entry: bool) -> dict[str, Value]:
         is_one_value = parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         if is_typeddict(hints.get(name)) and is_one_value and parameter.default is parameter.empty:
             values[name] = values[name]._replace(constant=Fields(hints_of(hints[name])))
-    if self_name(function) in values:
-        values[self_name(function)] = Value(types.of(types.Machine))
+    if get_self_name(function) in values:
+        values[get_self_name(function)] = Value(types.of(types.Machine))
     return values
 
 

@@ -1,6 +1,6 @@
 """Sends snapshots.
 
-The data for one target is a shipment, which is held until the transfer ends or can no longer be resumed.
+The data of a snapshot transfer is held until the transfer ends or can no longer be resumed.
 
 A full snapshot is sent as it is. For a point, the leader sends its present state instead, and first asks which file
 format the target takes:
@@ -12,8 +12,8 @@ format the target takes:
     chunks of the state machine's file,   ──►
       or of a full snapshot built for it
 
-The core sends the empty chunk again after each timeout, until there is a shipment. The field `takes`
-of the answer decides what the shipment holds:
+The core sends the empty chunk again after each timeout, until the transfer has begun. The field `takes`
+of the answer decides what is sent:
 
 - If it names the format of the leader's file, the leader sends the bytes of that file. They travel
   under the metadata of a point, with the file's last entry and size. The format is `raft_engine.kv/2`,
@@ -21,7 +21,7 @@ of the answer decides what the shipment holds:
 - If it is empty or names another format, the leader builds a full snapshot and sends that. A version
   that does not know the field leaves it empty.
 
-The answer may also name an early copy of the leader's reserved file (`lifecycle/early_copy.py`). The shipment is then
+The answer may also name an early copy of the leader's reserved file (`lifecycle/early_copy.py`). The transfer is then
 a single chunk without data, which has the hash and the digest of that file. If the copy has another hash, the target
 deletes it and reports 0 stored bytes. The leader then asks for the format again.
 
@@ -58,7 +58,7 @@ from raft_engine.types.messages import FileProof, SnapshotChunk, SnapshotChunkRe
 from raft_engine.types.snapshot import SnapshotMeta
 
 UNUSED_TIMEOUTS: Final = 15
-"""A shipment is released after this many `install_snapshot_timeout_ms` without a chunk. Until then
+"""A transfer is released after this many `install_snapshot_timeout_ms` without a chunk. Until then
 a target that connects again resumes its transfer."""
 PAUSE_MS: Final = (2000.0, 16_000.0)
 """The pause after the second failed attempt in a row, and the limit up to which the pause doubles. The limit is
@@ -68,8 +68,8 @@ logger = logging.getLogger("raft_engine.engine")
 
 
 @dataclass(slots=True)
-class _Shipment:
-    """The data for one target, and the progress of its transfer, in byte offsets.
+class _Transfer:
+    """A snapshot transfer to one target: its data, and its progress in byte offsets.
 
     0 ── acknowledged ── command.offset ── in flight ── sent_bytes ── unsent ── meta.size_bytes
     """
@@ -78,7 +78,7 @@ class _Shipment:
     held: HeldSnapshot
     used_at: Millis = 0.0
     command: SendSnapshotChunk | None = None
-    """The core's latest command for this shipment, or None before the first."""
+    """The core's latest command for this transfer, or None before the first."""
     sent_bytes: int = 0
     is_reading: bool = False
     """Whether a thread is reading the next chunk."""
@@ -92,17 +92,17 @@ class _Pause(NamedTuple):
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
-class Shipments:
-    """Executes `SendSnapshotChunk`, with at most one shipment for each target. Used on the event
+class SnapshotTransfers:
+    """Executes `SendSnapshotChunk`, with at most one transfer for each target. Used on the event
     loop.
 
     A target that needs a point passes through three stages:
 
     1. `_asked_in_session`: `send` has sent the question for the file format.
     2. `_preparing`: `answered` has received the format, and a thread prepares the data.
-    3. `_shipments`: `SnapshotOpened` has given the core the shipment's `meta`, which its commands carry from then on.
+    3. `_transfers`: `SnapshotOpened` has given the core the transfer's `meta`, which its commands carry from then on.
 
-    A stored full snapshot becomes a shipment with the first command that names it.
+    The transfer of a stored full snapshot begins with the first command that names it.
     """
 
     config: Config
@@ -116,9 +116,9 @@ class Shipments:
 
     def __post_init__(self) -> None:
         self._paces: dict[PeerId, Pace] = {}
-        self._shipments: dict[PeerId, _Shipment] = {}
+        self._transfers: dict[PeerId, _Transfer] = {}
         self._preparing: set[PeerId] = set()
-        """The targets for which a thread is preparing a shipment."""
+        """The targets for which a thread is preparing a transfer."""
         self._asked_in_session: dict[PeerId, int] = {}
         """For each target, the session in which the target was asked which file format it accepts."""
         self._pauses: dict[PeerId, _Pause] = {}
@@ -130,7 +130,7 @@ class Shipments:
         """Forget the targets that are not among `peers`."""
         self._paces = {peer: pace for peer, pace in self._paces.items() if peer in peers}
         self._pauses = {peer: pause for peer, pause in self._pauses.items() if peer in peers}
-        for former_target in [target for target in self._shipments if target not in peers]:
+        for former_target in [target for target in self._transfers if target not in peers]:
             self._release(former_target)
 
     def end_pause(self, target: PeerId) -> None:
@@ -142,101 +142,101 @@ class Shipments:
         target = command.target
         meta = command.meta
         self._asked_in_session.pop(target, None)  # this command supersedes an unanswered question
-        shipment = self._shipments.get(target)
+        transfer = self._transfers.get(target)
         pace = self._paces.setdefault(target, Pace(self.config))
-        if shipment is not None and shipment.meta == meta:
-            self._continue_shipment(shipment, command, pace)
+        if transfer is not None and transfer.meta == meta:
+            self._continue_transfer(transfer, command, pace)
         elif self._is_paused(target):
             self._send_chunk(command, pace, command.offset, b"")  # the target still hears from its leader
         elif meta.is_point:
             self._asked_in_session[target] = command.session  # the empty chunk is the question
             self._send_chunk(command, pace, 0, b"")
         else:
-            shipment = _Shipment(meta, StoredSnapshot(self.snapshots, meta))
-            self._held.add(shipment.held)
-            self._begin(target, shipment)
-            self._continue_shipment(shipment, command, pace)
+            transfer = _Transfer(meta, StoredSnapshot(self.snapshots, meta))
+            self._held.add(transfer.held)
+            self._begin(target, transfer)
+            self._continue_transfer(transfer, command, pace)
 
-    def _begin(self, target: PeerId, shipment: _Shipment) -> None:
-        """Give a target a shipment, in place of any that it has."""
+    def _begin(self, target: PeerId, transfer: _Transfer) -> None:
+        """Begin a transfer to a target, in place of any earlier one."""
         self._release(target)
-        shipment.used_at = self.clock()
-        self._shipments[target] = shipment
+        transfer.used_at = self.clock()
+        self._transfers[target] = transfer
 
-    def _continue_shipment(self, shipment: _Shipment, command: SendSnapshotChunk, pace: Pace) -> None:
-        """Note how far the target has acknowledged a shipment, and send what follows."""
-        is_same_session = shipment.command is not None and shipment.command.session == command.session
+    def _continue_transfer(self, transfer: _Transfer, command: SendSnapshotChunk, pace: Pace) -> None:
+        """Note how far the target has acknowledged a transfer, and send what follows."""
+        is_same_session = transfer.command is not None and transfer.command.session == command.session
         if is_same_session:  # the chunks in flight still count
-            shipment.sent_bytes = max(shipment.sent_bytes, command.offset)
+            transfer.sent_bytes = max(transfer.sent_bytes, command.offset)
         else:  # the core has started over, and counts them as lost
-            shipment.sent_bytes = max(0, command.offset)
-        shipment.command = command
-        shipment.used_at = self.clock()
-        if isinstance(shipment.held, OfferedFile):
-            self._send_chunk(command, None, 0, b"", proof=shipment.held.proof)
+            transfer.sent_bytes = max(0, command.offset)
+        transfer.command = command
+        transfer.used_at = self.clock()
+        if isinstance(transfer.held, OfferedFile):
+            self._send_chunk(command, None, 0, b"", proof=transfer.held.proof)
             return
         if command.first_byte_only:
-            if not shipment.is_reading:
-                self._send_first_byte(shipment, command)
+            if not transfer.is_reading:
+                self._send_first_byte(transfer, command)
             return
         chunk_bytes, window_chunks = pace.next_window()
-        self._fill_window(shipment, pace, chunk_bytes, window_bytes=window_chunks * chunk_bytes)
+        self._fill_window(transfer, pace, chunk_bytes, window_bytes=window_chunks * chunk_bytes)
 
-    def _send_first_byte(self, shipment: _Shipment, command: SendSnapshotChunk) -> None:
+    def _send_first_byte(self, transfer: _Transfer, command: SendSnapshotChunk) -> None:
         """Repeat the first byte of a chunk whose answer is overdue.
 
         That prompts an answer without sending the whole chunk again over a link that may just be slow. The byte
         bypasses the pace, so that the pace goes on measuring the round trip of the chunk itself.
         """
         send_byte = partial(self._send_chunk, command, None, command.offset)
-        self._read_in_thread(shipment, command.offset, 1, then=send_byte)
+        self._read_in_thread(transfer, command.offset, 1, then=send_byte)
 
-    def _fill_window(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, window_bytes: int) -> None:
+    def _fill_window(self, transfer: _Transfer, pace: Pace, chunk_bytes: int, window_bytes: int) -> None:
         """Send chunks in order, as long as at most `window_bytes` are unacknowledged.
 
         Only one chunk is read at a time. When its read is complete, this method is called again for the next chunk.
         """
-        command = shipment.command
-        offset = shipment.sent_bytes
+        command = transfer.command
+        offset = transfer.sent_bytes
         assert command is not None
         unacknowledged_bytes = offset - command.offset
         is_window_full = unacknowledged_bytes + chunk_bytes > window_bytes
-        is_all_sent = offset >= shipment.meta.size_bytes
-        if shipment.is_reading or is_all_sent or is_window_full:
+        is_all_sent = offset >= transfer.meta.size_bytes
+        if transfer.is_reading or is_all_sent or is_window_full:
             return
 
         def send_and_continue(data: bytes) -> None:
-            shipment.is_reading = False
-            is_still_next = shipment.sent_bytes == offset  # a command may have moved the position during the read
+            transfer.is_reading = False
+            is_still_next = transfer.sent_bytes == offset  # a command may have moved the position during the read
             if is_still_next:
-                self._send_next_chunk(shipment, pace, data)
-            self._fill_window(shipment, pace, chunk_bytes, window_bytes)
+                self._send_next_chunk(transfer, pace, data)
+            self._fill_window(transfer, pace, chunk_bytes, window_bytes)
 
-        shipment.is_reading = True
-        self._read_in_thread(shipment, offset, chunk_bytes, then=send_and_continue)
+        transfer.is_reading = True
+        self._read_in_thread(transfer, offset, chunk_bytes, then=send_and_continue)
 
-    def _send_next_chunk(self, shipment: _Shipment, pace: Pace, data: bytes) -> None:
+    def _send_next_chunk(self, transfer: _Transfer, pace: Pace, data: bytes) -> None:
         """Send the data that follows `sent_bytes`, under the core's latest command."""
-        assert shipment.command is not None
-        offset = shipment.sent_bytes
-        shipment.sent_bytes += len(data)
+        assert transfer.command is not None
+        offset = transfer.sent_bytes
+        transfer.sent_bytes += len(data)
         # If this node has verified the file, the target can skip most of its own check.
-        is_checked = isinstance(shipment.held, HeldDatabase) and shipment.held.is_checked
-        self._send_chunk(shipment.command, pace, offset, data, is_checked=is_checked)
+        is_checked = isinstance(transfer.held, HeldDatabase) and transfer.held.is_checked
+        self._send_chunk(transfer.command, pace, offset, data, is_checked=is_checked)
 
-    def _read_in_thread(self, shipment: _Shipment, offset: int, count: int, then: Callable[[bytes], None]) -> None:
-        """Read a part of a shipment in a thread, and call `then` with the data. If the read fails, tell the core instead."""
+    def _read_in_thread(self, transfer: _Transfer, offset: int, count: int, then: Callable[[bytes], None]) -> None:
+        """Read a part of a transfer's data in a thread, and pass it to `then`. If the read fails, tell the core instead."""
 
         def work() -> bytes | StorageError:
             try:
-                return shipment.held.read(offset, count)
+                return transfer.held.read(offset, count)
             except StorageError as error:
                 return error
 
         def done(outcome: bytes | StorageError) -> None:
-            command = shipment.command
+            command = transfer.command
             assert command is not None
-            if self._shipments.get(command.target) is not shipment:
+            if self._transfers.get(command.target) is not transfer:
                 return  # it was released during the read
             if isinstance(outcome, StorageError):
                 self._release(command.target)
@@ -276,29 +276,29 @@ class Shipments:
             pace.send_when_due(len(data), lambda: self.transport.send(command.target, chunk))
 
     def answered(self, target: PeerId, response: SnapshotChunkResponse) -> None:
-        """Act on a target's answer to a chunk: open or release its shipment, or pause after a rejection."""
+        """Act on a target's answer to a chunk: open or release its transfer, or pause after a rejection."""
         if response.installed:
             self._pauses.pop(target, None)
             self._release(target)
             return
         if target in self._preparing:
-            return  # the target has no shipment until the thread has prepared it
+            return  # the target has no transfer until the thread has prepared its data
         answers_format_question = self._asked_in_session.get(target) == response.session
         if answers_format_question:
             del self._asked_in_session[target]
             self._begin_preparing(target, response.takes, response.copy_at)
-        elif target in self._shipments:
-            self._on_shipment_answer(target, response)
+        elif target in self._transfers:
+            self._on_transfer_answer(target, response)
 
-    def _on_shipment_answer(self, target: PeerId, response: SnapshotChunkResponse) -> None:
-        """Release the target's shipment if the target has discarded what it received.
+    def _on_transfer_answer(self, target: PeerId, response: SnapshotChunkResponse) -> None:
+        """Release the target's transfer if the target has discarded what it received.
 
         A target that gives no reason was restarted, perhaps with a version that takes another format.
-        So its shipment is released too, although that does not count as a failure.
+        So its transfer is released too, although that does not count as a failure.
         """
-        is_about_shipment = response.snapshot_id == self._shipments[target].meta.snapshot_id
-        has_discarded_shipment = is_about_shipment and response.next_offset == 0
-        if not has_discarded_shipment:
+        is_about_transfer = response.snapshot_id == self._transfers[target].meta.snapshot_id
+        has_discarded_transfer = is_about_transfer and response.next_offset == 0
+        if not has_discarded_transfer:
             return
         if response.rejected:
             logger.warning("%s has rejected the snapshot: %s", target, response.rejected)
@@ -306,12 +306,12 @@ class Shipments:
         self._release(target, is_damaged=response.rejected.startswith(DAMAGED))
 
     def _begin_preparing(self, target: PeerId, takes: str, copy_at: int) -> None:
-        """Release the target's shipment, if it has one, and prepare a new one in a thread."""
+        """Release the target's transfer, if it has one, and prepare a new one in a thread."""
         self._release(target)
         self._preparing.add(target)
         self.threads.run(partial(self._prepare, target, takes, copy_at), partial(self._on_prepared, target))
 
-    def _prepare(self, target: PeerId, takes: str, copy_at: int) -> _Shipment | None:
+    def _prepare(self, target: PeerId, takes: str, copy_at: int) -> _Transfer | None:
         """Return the present state in a form that the target accepts. This method runs in a thread."""
         try:
             meta, held = self._hold_file_or_rows(takes, copy_at)
@@ -320,7 +320,7 @@ class Shipments:
             logger.warning("there is no snapshot for %s yet: %s", target, error)
             return None
         self._held.add(held)
-        return _Shipment(meta, held)
+        return _Transfer(meta, held)
 
     def _hold_file_or_rows(self, takes: str, copy_at: int) -> tuple[SnapshotMeta, HeldSnapshot]:
         worker = self.apply_worker
@@ -329,13 +329,13 @@ class Shipments:
                 return worker.hold_file(copy_at)
         return worker.hold_snapshot()
 
-    def _on_prepared(self, target: PeerId, shipment: _Shipment | None) -> None:
+    def _on_prepared(self, target: PeerId, transfer: _Transfer | None) -> None:
         self._preparing.discard(target)
-        if shipment is None:
+        if transfer is None:
             self._note_failure(target)
         else:
-            self._begin(target, shipment)
-            self.post(SnapshotOpened(target, shipment.meta))
+            self._begin(target, transfer)
+            self.post(SnapshotOpened(target, transfer.meta))
 
     def _note_failure(self, target: PeerId) -> None:
         """Note a failure. Failures in a row pause the transfers to a target for 0, 2, 4, ... up to 16 seconds."""
@@ -351,11 +351,11 @@ class Shipments:
         return target in self._pauses and self.clock() < self._pauses[target].ends_at
 
     def expire(self) -> None:
-        """Release the shipments that the core no longer sends."""
-        if not self._shipments:
+        """Release the transfers that the core no longer sends."""
+        if not self._transfers:
             return
         cutoff = self.clock() - UNUSED_TIMEOUTS * self.config.install_snapshot_timeout_ms
-        idle_targets = [target for target, shipment in self._shipments.items() if shipment.used_at < cutoff]
+        idle_targets = [target for target, transfer in self._transfers.items() if transfer.used_at < cutoff]
         for target in idle_targets:
             self._release(target)
 
@@ -365,9 +365,9 @@ class Shipments:
             self._held.pop().close()
 
     def _release(self, target: PeerId, *, is_damaged: bool = False) -> None:
-        """End the target's shipment, if any. If the target has found the file damaged, this node verifies its own data."""
-        shipment = self._shipments.pop(target, None)
-        if shipment is not None:
-            held = shipment.held
+        """End the target's transfer, if any. If the target has found the file damaged, this node verifies its own data."""
+        transfer = self._transfers.pop(target, None)
+        if transfer is not None:
+            held = transfer.held
             close = held.close_rejected if is_damaged and isinstance(held, HeldDatabase) else held.close
             self.threads.run(close, lambda _: self._held.discard(held))
