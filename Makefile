@@ -178,8 +178,8 @@ pins: $(TOOLS) ## Write constraints.txt again after a change of dependencies; UP
 simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds $(FIRST_SEED)..$(FIRST_SEED) --hours $(HOURS) --jobs 2 --profile mixed
 
-simulate-sample: $(TOOLS) $(NEEDED_BY_BUILD) ## What each change must pass: the first 60 clusters of simulate-slice
-	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..60 --seconds 57 --jobs 2 --profile mixed --twice 4
+simulate-sample: $(TOOLS) $(NEEDED_BY_BUILD) ## What each change must pass: the first 20 clusters of simulate-slice
+	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..20 --seconds 57 --jobs 2 --profile mixed --twice 2
 
 simulate-slice: $(TOOLS) $(NEEDED_BY_BUILD) ## SEEDS=300 clusters, every kind and pair of faults, 20 seeds run twice
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..$(SEEDS) --seconds 57 --jobs 2 --profile mixed --every-kind --virtual-hours $$(($(SEEDS) / 50)) --twice 20

@@ -52,7 +52,7 @@ def test_cells_of_the_table_hold(pattern):
     assert ended.returncode == 0, ended.stdout + ended.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_slice_of_seeds_passes():
     ended = simulate("--seeds", 1)
     assert ended.returncode == 0, ended.stdout + ended.stderr

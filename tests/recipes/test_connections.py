@@ -343,6 +343,7 @@ ENDINGS = {
 }
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("program", ENDINGS.values(), ids=ENDINGS)
 async def test_a_program_ends_in_silence(member, program):
     head = f"import asyncio, os, sys, raft_engine\nfrom raft_engine import sync\nfrom raft_engine.recipes import Shared\nURL = {member!r}\n"

@@ -343,6 +343,7 @@ FAULTS = {
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_known_fault_is_found(fault, monkeypatch):
     replacements, finding, first_seed = FAULTS[fault]

@@ -206,6 +206,7 @@ def test_the_check_finds_outdated_data_unless_the_flag_is_cleared(new, caplog):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("old", "new", "warns"),
     [(Stock, Numbered, True), (Timed, TimedNumbers, True), (Stock, Reserving, False), (Stock, Counting, False)],

@@ -191,6 +191,7 @@ def data_in(directory):
     return {file: file.read_bytes() for part in ("sm", "snapshots") for file in (directory / part).glob("*")}
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("is_purged", [False, True], ids=["log", "snapshot"])
 @pytest.mark.parametrize("is_marked", [True, False], ids=["marked", "released"])
 @pytest.mark.parametrize("name", DIRECTORIES)

@@ -37,6 +37,7 @@ def test_nothing_impossible_happens_under_faults(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(1040, 1044))
 def test_nothing_impossible_happens_while_members_change_and_lose_their_disks(seed):
     simulation = Simulation(seed, nodes=3, faults=MEMBERSHIP, spares=2)

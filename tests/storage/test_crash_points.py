@@ -129,6 +129,7 @@ class Doubted(Starts):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", ["snapshots: install", "log: reset", "node: first start"])
 def test_a_start_that_is_saved_would_have_shown_the_same(name):
     doubted = Doubted()

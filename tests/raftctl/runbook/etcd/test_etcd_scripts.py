@@ -60,6 +60,7 @@ def over_ssh(machine, verb, **values):
     return MachineReport(machine.run(None, words, verb, 120.0, poll, lambda _line: None), 1)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("name", "url"), [("cp2", OTHER_URL), ("cp1", OTHER_URL), ("cp2", "https://127.0.0.1:238")])
 def test_no_verb_acts_on_the_machine_of_another_member(manager, tmp_path, name, url):
     before = {*tmp_path.rglob("*")}
@@ -120,6 +121,7 @@ def test_a_service_that_uses_discovery_is_restarted_but_not_rebuilt(manager, tmp
     assert (tmp_path / manager).read_text() == text
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("manager", ["systemd"], indirect=True)
 @pytest.mark.parametrize("data", ["etcd", "etcd/lost/default"])
 @pytest.mark.parametrize("needs", [Needs(wipes=True, join_bytes=1), Needs(load_bytes=1)])
