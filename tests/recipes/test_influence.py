@@ -23,6 +23,7 @@ HARMLESS = {
         "self.own += Level(x)",
         "self.own = +self.own + +x",
         "self.own += max(*xs) + min(x, *xs)",
+        "self.own += super().price(x)",
         "self.own += sum(map(len, s.splitlines())) + sum(filter(None, xs))",
         "self.own += sum(map(self.price, xs)) + sum(map(lambda y: 6 // y, xs))",
         "self.own += divmod(7, x)[0] + s.index('a') + x.bit_length() + math.isqrt(x) + 2**x",
@@ -313,6 +314,12 @@ def test_a_field_of_a_typed_dict_is_judged_by_its_annotation():
     assert not accepts("self.own += order['unlisted']")
     assert not accepts("self.own += (other or order)['count']")
     assert not accepts("if self.own:\n self.own += order['count']")
+
+
+def test_super_is_judged_by_the_method_of_the_parent():
+    override = "def price(self, x) -> str: return ''"
+    assert is_harmless(machine("int", "self.own += super().price(x)", override))
+    assert not is_harmless(machine("str", "self.own += super().price(x)", override))
 
 
 def test_a_global_name_is_judged_by_its_object():

@@ -222,6 +222,8 @@ class _Flow:
     def _call(self, op: Operation) -> Value:
         callee, *arguments = (value for value in op.operands if value.constant is not NULL)
         code = callee.constant
+        if code is super and not arguments and self._code.co_argcount:  # Python 3.12 and later pass these themselves
+            arguments = [op.frame.variables.get(name, UNBOUND) for name in ("__class__", self._code.co_varnames[0])]
         if op.argument or not self._can_enter(code, len(arguments)):
             positional = len(arguments) - len(op.argument)
             return functions.call(

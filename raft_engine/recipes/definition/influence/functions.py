@@ -172,6 +172,13 @@ def _divmod(op: Operation, left: Value, right: Value, /) -> Value:
     return op.unknown(of(Row, part, part) if is_among(both, *REALS, Decimal) else types.UNKNOWN)
 
 
+def _super(op: Operation, cls: Value, instance: Value, /) -> Value:
+    classes = type(op.subject.machine).__mro__
+    if instance.type != of(types.Machine) or cls.constant not in classes:
+        return op.unknown()
+    return op.unknown()._replace(constant=operators.Parents(classes[classes.index(cls.constant) + 1 :]))
+
+
 def _reversed(op: Operation, sequence: Value, /) -> Value:
     op.needs(is_among(sequence.type, *types.SEQUENCES, *types.MAPPINGS, types.View))
     return operators.iterate(op, sequence)
@@ -208,6 +215,7 @@ _RULES: Final[dict[object, Rule]] = {
     ),
     **dict.fromkeys((math.gcd, math.lcm), _on_integers),
     len: _len,
+    super: _super,
     map: _map,
     filter: lambda op, _, items, /: op.unknown(of(types.AnyIterator, types.shared(types.items_of(items.type)))),
     divmod: _divmod,

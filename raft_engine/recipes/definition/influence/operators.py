@@ -51,6 +51,12 @@ class TextMethod(NamedTuple):
     name: str
 
 
+class Parents(NamedTuple):
+    """The `Value.constant` of `super()`, with the classes in which it searches."""
+
+    classes: tuple[type, ...]
+
+
 class Fields(NamedTuple):
     """The `Value.constant` of a parameter that is annotated with a `TypedDict`, with the annotation of each key."""
 
@@ -88,6 +94,8 @@ def _get_attribute(op: Operation, owner: Value) -> Value:
     if owner.type == of(Machine):
         other = subject.other_attribute(name)
         return other._replace(source=source) if other else _member(op, type(subject.machine), name)
+    if isinstance(owner.constant, Parents):
+        return _member(op, next((cls for cls in owner.constant.classes if name in vars(cls)), object), name)
     if isinstance(owner.constant, ModuleType | type):
         return _static_member(op, owner.constant, name)
     if all(_has_built_in_method(case.cls, name) for case in owner.type):
