@@ -52,6 +52,7 @@ def test_a_revoked_token_ends_the_watch_when_no_node_is_left(monkeypatch, status
             revoked_everywhere.wait(120)
 
     monkeypatch.setattr(Transport, "stream", refuse)
+    others = set(threading.enumerate())
     following = watch.Watch(SimpleNamespace(listen=listen))
     following.listen_to(1)
     following.listen_to(2)
@@ -63,6 +64,10 @@ def test_a_revoked_token_ends_the_watch_when_no_node_is_left(monkeypatch, status
             list(events)
     finally:
         following.close()
+        revoked_everywhere.set()
+        for listener in set(threading.enumerate()) - others:
+            if listener.name.startswith("watch-"):
+                listener.join()  # its last attempt must not outlast `refuse`
     assert raised.value.code == code
 
 

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftctl.session import Session
+from tests.ports import free_sandbox_port
 from tests.raftctl.saved_files import as_saved
 
 CONTEXT = """current-context = "orders"
@@ -118,7 +119,7 @@ def test_without_a_home_nothing_is_read_and_the_error_names_the_unwritable_path(
         raftctl(line)
     assert "hint: set HOME or RAFTCTL_CONFIG" in raftctl("context add a -e http://a", code=3).err
     assert "RAFTCTL_STATE" in raftctl("-e http://127.0.0.1:9101 rolling-restart --yes", code=3).err
-    assert "no local cluster" in raftctl("dev up", code=3).err
+    assert "no local cluster" in raftctl(f"dev up --base-port {free_sandbox_port()}", code=3).err
     assert not (tmp_path / "~").exists()
 
 
