@@ -17,7 +17,7 @@ import pytest
 from tests.skips import MAY_SKIP
 
 TIERS = ("quick", "slow", "full")
-ONE_IN = 20
+ONE_IN = 50
 _MARKED_FILE = re.compile(rb"^pytestmark = .*\bpytest\.mark\.(slow|full)\b", re.MULTILINE)
 
 

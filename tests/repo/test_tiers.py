@@ -66,7 +66,7 @@ def test_the_quick_tier_does_not_import_a_marked_file(tmp_path, tier, is_importe
 
 def test_the_commit_chooses_the_sample_of_the_full_tier(tmp_path):
     source = "import pytest\ndef test_quick(): ...\n@pytest.mark.slow\ndef test_slow(): ...\n"
-    source += "\n".join(f"@pytest.mark.full\ndef test_{number}(): ..." for number in range(60))
+    source += "\n".join(f"@pytest.mark.full\ndef test_{number}(): ..." for number in range(150))
     first, again, other = (
         selected(tmp_path, source, "--tier=slow", "--sample-full", text) for text in ("one", "one", "two")
     )
@@ -77,14 +77,14 @@ def test_the_commit_chooses_the_sample_of_the_full_tier(tmp_path):
 def test_only_a_test_of_the_sample_may_lack_its_tool(tmp_path):
     source = "import pytest\n@pytest.mark.slow\ndef test_slow(): pytest.skip('needs etcd')\n"
     source += (
-        "@pytest.mark.full\n@pytest.mark.parametrize('case', range(20))\ndef test_full(case): pytest.skip('needs Helm')"
+        "@pytest.mark.full\n@pytest.mark.parametrize('case', range(50))\ndef test_full(case): pytest.skip('needs Helm')"
     )
     (tmp_path / "pytest.ini").touch()
     (tmp_path / "test_it.py").write_text(source)
     command = [*PYTEST, "-p", "tests.skips", "--tier=slow", "--sample-full=one", tmp_path]
     variables = os.environ | {"REQUIRE_TOOLS": "1"}
     ran = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True, check=False)
-    assert ran.stdout.splitlines()[-1].startswith("1 failed, 1 skipped, 19 deselected"), ran.stdout
+    assert ran.stdout.splitlines()[-1].startswith("1 failed, 1 skipped, 49 deselected"), ran.stdout
 
 
 @pytest.mark.parametrize(("first", "second", "failed"), [(0, 0, []), (3, 0, ["first"]), (0, 3, ["second"])])
