@@ -338,14 +338,15 @@ def show_last_words() -> None:
 
 def take_down() -> None:
     """End the nodes, by process id, and remove the directory. Not to be interrupted."""
-    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    before = {number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGINT, signal.SIGTERM)}
     try:
         if (PLACE / "nodes" / "sandbox.json").exists():
             command = [RAFTCTL, "dev", "down", "--purge"]
             subprocess.run(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, capture_output=True, check=False)
         shutil.rmtree(PLACE, ignore_errors=True)
     finally:
-        signal.signal(signal.SIGINT, before)
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 if __name__ == "__main__":
