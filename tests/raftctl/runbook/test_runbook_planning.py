@@ -225,6 +225,13 @@ def test_a_tool_that_fails_refuses_the_run_before_its_first_step(toy):
     assert (error.rule_ids, error.unchanged, toy.calls) == (("tools-work",), True, [])
 
 
+def test_a_tool_that_fails_on_a_silent_voter_leads_to_its_replacement(toy, cluster):
+    toy.node = 3
+    toy.acts["try c"] = fails("needs_attention")
+    cluster.down[3] = REFUSED
+    assert "replace-node 3" in str(ended(start).hint)
+
+
 def test_a_tool_that_breaks_while_a_person_is_asked_refuses_the_run(toy, monkeypatch):
     toy.tier = Tier.MODERATE
     monkeypatch.setattr(Session, "confirm", lambda *_question: toy.acts.update({"try c": fails("needs_attention")}))

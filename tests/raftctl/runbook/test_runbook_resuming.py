@@ -264,3 +264,15 @@ def test_a_rehearsal_tries_the_tools_of_a_resume_but_not_of_an_abort(toy, rehear
     toy.acts["try c"] = fails("needs_attention")
     rehearsed(undo=True)
     assert ended(rehearsed).rule_ids == ("tools-work",)
+
+
+@pytest.mark.parametrize(("go_on", "is_shown"), [(resume, False), (start, True)])
+def test_quiet_hides_the_rest_of_a_plan_unless_a_question_follows(toy, monkeypatch, capsys, go_on, is_shown):
+    toy.tier = Tier.MODERATE
+    dead_run(toy, yes=True)
+    monkeypatch.setattr("raftctl.session.is_interactive", lambda _settings: True)
+    monkeypatch.setattr("raftctl.session.Session.confirm", lambda *_question: None)
+    monkeypatch.setattr(runner, "missing_options", lambda *_: {})
+    capsys.readouterr()
+    go_on(quiet=True)
+    assert ("Plan:" in capsys.readouterr().err) == is_shown
