@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import gc
 import os
 import re
@@ -14,6 +13,7 @@ from typing import Final, NoReturn
 
 import typer
 
+from raft_engine.common.system.last_exit_handler import call_after_exit_handlers
 from raftctl import signals
 from raftctl.advice import Advice, see
 from raftctl.cli import completion
@@ -42,30 +42,21 @@ def main(arguments: Sequence[str]) -> NoReturn:
     if code == ExitCode.INTERRUPTED:
         signals.end_by_interrupt()
     gc.freeze()  # otherwise the interpreter searches all objects for garbage as it exits
-    atexit.register(_ExitWithoutTeardown(code))
+    call_after_exit_handlers(lambda: _exit_without_teardown(code))
     sys.exit(code)
 
 
-class _ExitWithoutTeardown:
-    """Ends the process after Python's exit handlers and before the C library's, if another thread is still running.
+def _exit_without_teardown(code: int) -> None:
+    """End the process before the C library's exit handlers, if another thread is still running.
 
     An abandoned request may be in a TLS handshake. OpenSSL's exit handler would free the locks under that thread, and the
-    process would die of SIGSEGV. `atexit` drops its handlers only when all have run, so `__del__` comes last.
+    process would die of SIGSEGV.
     """
-
-    def __init__(self, code: int) -> None:
-        self._code = code
-        self._is_exiting = False
-
-    def __call__(self) -> None:
-        self._is_exiting = True
-
-    def __del__(self) -> None:
-        if self._is_exiting and threading.active_count() > 1:
-            for stream in (sys.stdout, sys.stderr):
-                with suppress(OSError, ValueError):
-                    stream.flush()
-            os._exit(self._code)
+    if threading.active_count() > 1:
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(OSError, ValueError):
+                stream.flush()
+        os._exit(code)
 
 
 def run(arguments: Sequence[str]) -> int:

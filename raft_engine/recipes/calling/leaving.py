@@ -7,7 +7,6 @@ A lock is never released while its holder may still be working.
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
 import logging
 import os
@@ -18,6 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from raft_engine.api.call_style import AWAITED, BLOCKING
+from raft_engine.common.system.last_exit_handler import call_after_exit_handlers
 from raft_engine.common.system.threads import in_daemon_thread
 from raft_engine.recipes.calling import waiting
 from raft_engine.recipes.calling.waiting import OverdueError, Watcher, soon_after
@@ -120,37 +120,20 @@ def _has_running_child() -> bool:
     return any(getattr(child, "_parent_pid", os.getpid()) == os.getpid() for child in process.active_children())
 
 
-class _LastExitHandler:
-    """Calls `_at_exit` after all other exit handlers, in whichever order they were registered.
-
-    Those handlers may still need a lock. The handler of `multiprocessing`, in particular, waits for the children.
-    `atexit` has no priorities, but it drops its handlers only when all have run, and before the interpreter is torn down.
-    """
-
-    _is_exiting = False
-    """A forked child may drop the handlers of its parent without running them."""
-
-    def __call__(self) -> None:
-        self._is_exiting = True
-
-    def __del__(self) -> None:
-        if self._is_exiting:
-            _at_exit()
-
-
-atexit.register(_LastExitHandler())
-
-
 def _at_exit() -> None:
     """Release the locks of this process, and stop the members that have stayed for them.
 
-    The end of an event loop would be too early, because a program may hold a lock beyond it.
+    The end of an event loop would be too early, because a program may hold a lock beyond it. Exit handlers may
+    need a lock too. The handler of `multiprocessing`, in particular, waits for the children.
     """
     ENDING.set()
     if not _has_running_child():  # a child is left if Ctrl-C has ended the wait for it, for example
         _release(_ended_with_process())
     while _POSTPONED_SHUTDOWNS:
         _POSTPONED_SHUTDOWNS.pop(0)()
+
+
+call_after_exit_handlers(_at_exit)
 
 
 def _ended_with_process() -> list[Use]:
