@@ -13,7 +13,7 @@ import os
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from itertools import combinations
+from itertools import combinations, pairwise
 from pathlib import Path
 from typing import Final
 
@@ -29,16 +29,20 @@ class Bound:
 
     `of_process`: a restart begins it anew, so it says something only of a process that lived
     through that half.
+
+    `step`: one sudden rise of up to this size does not count. The allocator keeps the memory of a peak, such as
+    a snapshot transfer, and the highest peak may come at any time.
     """
 
     unit: str
     share: float
     least: float
     of_process: bool = True
+    step: float = 0.0
 
 
 BOUNDS: Final = {
-    "rss_mib": Bound("MiB", 0.05, 4.0),
+    "rss_mib": Bound("MiB", 0.05, 4.0, step=5.0),
     "open_files": Bound("files", 0.0, 4.0),
     "threads": Bound("threads", 0.0, 2.0),
     "disk_mib": Bound(
@@ -109,6 +113,16 @@ def slope(points: Sequence[tuple[float, float]]) -> float:
     return statistics.median(slopes) if slopes else 0.0
 
 
+def without_largest_step(points: Sequence[tuple[float, float]], limit: float) -> list[tuple[float, float]]:
+    """Reduce the largest rise between two neighbouring points to the median rise, but by at most `limit`."""
+    rises = {x2: y2 - y1 for (_, y1), (x2, y2) in pairwise(points)}
+    if not rises:
+        return list(points)
+    at = max(rises, key=rises.__getitem__)
+    excess = min(limit, rises[at] - statistics.median(rises.values()))
+    return [(x, y - excess if x >= at else y) for x, y in points]
+
+
 @dataclass(frozen=True)
 class Growth:
     """How a figure went. `rise`: of the line, over the second half; `allowed`: the most it may be;
@@ -144,7 +158,8 @@ def growth(node: int, name: str, samples: Sequence[Sample], minutes: float) -> G
     median, bound = statistics.median(values), BOUNDS[name]
     allowed = max(bound.least, bound.share * median)
     restarts = max(0, len({sample.pid for sample in later}) - 1)
-    return Growth(node, name, values[0], median, values[-1], slope(points) * minutes / 2, allowed, restarts)
+    rise = slope(without_largest_step(points, bound.step)) * minutes / 2
+    return Growth(node, name, values[0], median, values[-1], rise, allowed, restarts)
 
 
 def percentile(values: Sequence[float], share: float) -> float:

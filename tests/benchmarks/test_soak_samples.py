@@ -78,6 +78,17 @@ def test_noise_and_what_comes_and_goes_are_no_growth():
     assert not growth(2, "rss_mib", saw, 60).grows
 
 
+@pytest.mark.parametrize(
+    ("steps", "grows"),
+    [({23: 4.0}, False), ({18: 4.0, 23: 4.0, 27: 4.0}, True), ({23: 12.0}, True)],
+)
+def test_one_small_step_of_the_allocator_is_no_growth_but_repeated_or_large_steps_are(steps, grows):
+    def rss(minute):
+        return 76.0 + minute / 20 + sum(size for at, size in steps.items() if minute >= at)
+
+    assert growth(1, "rss_mib", samples("rss_mib", rss, minutes=30), 30).grows is grows
+
+
 def test_a_file_that_is_left_open_every_five_minutes_grows():
     assert growth(1, "open_files", samples("open_files", lambda minute: 33 + minute // 5), 60).grows
 
