@@ -35,6 +35,7 @@ from tests.acceptance import forked
 from tests.default_config import as_default
 from tests.polling import DEADLINE_S, NotSoError, wait_until
 from tests.ports import free_ports
+from tests.thread_transport import TransportPerThread
 
 ROOT = Path(__file__).resolve().parents[2]
 RAFT = {"election_timeout_min_ms": 3000, "election_timeout_max_ms": 6000, "heartbeat_interval_ms": 100}
@@ -187,10 +188,8 @@ class Node:
             base_url=self.url,
             headers=self.headers,
             timeout=httpx.Timeout(60, connect=20),
-            # Above the default of 20 connections, the pool may close one that it has just given to another thread.
-            limits=httpx.Limits(max_connections=100, max_keepalive_connections=100),
             trust_env=False,
-            verify=tls or NO_AUTHORITIES,
+            transport=TransportPerThread(verify=tls or NO_AUTHORITIES),
         )
 
     @property

@@ -18,6 +18,7 @@ import pytest
 from raftctl.keys import Keys
 from tests.acceptance.cluster import DEADLINE_S, ROOT
 from tests.certificates import Authority
+from tests.thread_transport import TransportPerThread
 
 pytestmark = pytest.mark.full
 
@@ -54,7 +55,8 @@ def test_workers_count_under_locks_and_end_at_sigterm(make_cluster, tmp_path, se
             start_new_session=True,
         )
     try:
-        with httpx.Client(base_url=url, timeout=DEADLINE_S, trust_env=False) as client, ThreadPoolExecutor(8) as threads:
+        client = httpx.Client(base_url=url, timeout=DEADLINE_S, trust_env=False, transport=TransportPerThread())
+        with client, ThreadPoolExecutor(8) as threads:
             replies = list(threads.map(client.get, [f"/{number}" for number in range(COUNTERS)] * ROUNDS))
         assert {(reply.status_code, reply.text) for reply in replies} == {(200, "[]")}
         process.terminate()
