@@ -38,65 +38,11 @@ import tomli
 from _pytest.runner import runtestprotocol
 
 from tests.campaigns.mutated_source import Mutant, Source
+from tests.campaigns.mutation_parts import PARTS, Part
 
 ROOT = Path(__file__).resolve().parents[2]
 EQUIVALENT = Path(__file__).with_name("equivalent_mutants")
 SURVIVORS = ROOT / ".demo" / "survivors"
-
-
-class Part(NamedTuple):
-    sources: list[str]
-    tests: list[str]
-    is_pure: bool = False
-    """Calls in this code have no effects, so an expression with calls may be evaluated twice."""
-
-
-def _files(directory: str, names: str) -> list[str]:
-    return [f"{directory}{name}.py" for name in names.split()]
-
-
-PARTS = {
-    "triggers": Part(
-        [
-            *_files("raftctl/actions/", "triggers purge election forced_election"),
-            *_files("raftctl/checks/", "trigger_rules leader_fitness"),
-        ],
-        [
-            *_files("tests/raftctl/actions/test_", "triggers trigger_plans triggers_in_trouble purge_on_full_disk"),
-            "tests/raftctl/checks/test_leader_fitness.py",
-            "tests/raftctl/commands/test_preferred_leader.py",
-        ],
-        is_pure=True,
-    ),
-    "rules": Part(
-        _files("raftctl/checks/", "member_rules space_rules rejoin_rules restore_rules backup_rules"),
-        [
-            *_files("tests/raftctl/checks/test_", "member_rules rejoin_rules restore_rules backup_rules"),
-            *_files("tests/raftctl/actions/test_", "backup purge_on_full_disk"),
-        ],
-        is_pure=True,
-    ),
-    "runner": Part(
-        ["raftctl/runbook/runner.py"],
-        [
-            *_files(
-                "tests/raftctl/runbook/test_",
-                "runbook_framework runbook_planning runbook_succession runbook_resuming runbook_lock repeated_runs",
-            ),
-            "tests/raftctl/commands/operate/test_runs.py",
-        ],
-    ),
-    "locks": Part(
-        _files("raft_engine/recipes/", "locks calling/waiting"),
-        _files(
-            "tests/recipes/test_", "lock_timing lock_grants outages leaving exit waiting leases locks queues plain_calls"
-        ),
-    ),
-    "queues": Part(
-        _files("raft_engine/recipes/", "queues shared_state stored/leases"),
-        _files("tests/recipes/test_", "locks outages queues queue_calls leases time_notes shared_state recipes classes"),
-    ),
-}
 
 
 class Trial(NamedTuple):

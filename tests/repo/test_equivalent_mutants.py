@@ -1,4 +1,4 @@
-"""The list of equivalent mutants follows the source. The mutation campaign would notice only days after a change."""
+"""The lists of the mutation campaign follow the source. The campaign itself would notice only days after a change."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import ast
 
 import tomli
 
-from tests.repo.tree import tracked
+from tests.campaigns.mutation_parts import PARTS
+from tests.repo.tree import ROOT, tracked
 
 
 def functions_named(module, name):
@@ -29,3 +30,8 @@ def test_each_equivalent_mutant_quotes_its_function():
         if not any(original in source for source in functions_named(*place.split("."))):
             outdated.append(mutant)
     assert outdated == []
+
+
+def test_each_part_names_files_that_exist():
+    named = [name for part in PARTS.values() for name in (*part.sources, *part.tests)]
+    assert [name for name in named if not (ROOT / name).is_file()] == []

@@ -16,7 +16,7 @@ from raftctl.actions.purge import purge_log
 from raftctl.advice import Command
 from raftctl.checks.findings import Finding, refusal
 from raftctl.checks.leader_fitness import best_successor
-from raftctl.checks.trigger_rules import has_working_leader, how_to_elect, why_catching_up, without_data
+from raftctl.checks.trigger_rules import advise_on_lagging, has_working_leader, how_to_elect, why_catching_up, without_data
 from raftctl.cluster.models import ActionReply, NodeSettings, NodeStatus
 from raftctl.cluster.observation import NO_TIME, NodeError, NodeReport, Observation
 from raftctl.config.settings import Flags
@@ -181,6 +181,14 @@ def test_a_damaged_node_is_not_advised_to_be_elected():
     assert how_to_elect(poll({2: DAMAGED}), 2).commands == [Command("doctor")]
 
 
+def test_electing_a_leader_without_a_quorum_fails_and_changes_nothing():
+    cut_off = {"state": "unreachable", "last_ack_ms_ago": 60_000}
+    observed = poll({2: SILENT, 3: SILENT}, targets={2: cut_off, 3: cut_off})
+    with pytest.raises(CtlError) as raised:
+        election.keep_leader(session(), observed).send()
+    assert (raised.value.code, raised.value.unchanged) == ("no_quorum", True)
+
+
 # -- forced election -------------------------------------------------------------------------------
 
 
@@ -243,6 +251,13 @@ def test_a_leader_works_only_if_it_can_answer_writes(observed, works):
 )
 def test_a_node_is_catching_up_only_if_it_needs_nothing_but_time(nodes, flow, needs_only_time):
     assert bool(why_catching_up(poll(nodes, targets={2: {"state": flow}}), 2)) is needs_only_time
+
+
+@pytest.mark.parametrize(("sent_bytes", "advised"), [(0, Command("doctor")), (1, WAIT)])
+def test_a_node_that_has_rejected_a_snapshot_is_awaited_only_while_it_accepts_another(sent_bytes, advised):
+    sending = {"state": "snapshot", "snapshot_sent_bytes": sent_bytes, "snapshot_size_bytes": 9}
+    observed = poll({2: {"alarms": [{"code": "snapshot_rejected"}]}}, targets={2: sending, 3: {"state": "probe"}})
+    assert advise_on_lagging(observed, [2, 3]).commands == [advised]
 
 
 # -- lost election ---------------------------------------------------------------------------------
@@ -425,6 +440,37 @@ def test_a_purge_is_sent_with_the_planned_limit(snapshots, sent):
     assert mine.engine.purge_log.call_args.args == (1, sent)
 
 
+def test_a_purge_without_a_snapshot_is_sent_for_the_first_entry_only():
+    mine = session()
+    purge_log(mine, poll({1: {"snapshot": None}}), 1, 999, strict=False).send()
+    assert mine.engine.purge_log.call_args.args == (1, 1)
+
+
+@pytest.mark.parametrize(("snapshot", "words"), [(log_id(50), "the snapshot ends at 50"), (None, "there is no snapshot")])
+def test_a_purge_says_why_it_ends_early(snapshot, words):
+    assert f"but {words})" in steps(purge(70, snapshot=snapshot))
+
+
+def test_only_a_snapshot_on_its_own_is_followed_by_the_automatic_purge():
+    assert "then purges" in steps(triggers.snapshot(session(), poll(), 1))
+    assert not any(words in steps(purge(70, snapshots=True)) for words in ("then purges", "automatic purge"))
+
+
+KEEPS_20 = NodeSettings({"raft.max_in_snapshot_log_to_keep": 20, "raft.max_in_snapshot_log_bytes_to_keep": 1000}, ())
+
+
+@pytest.mark.parametrize(
+    ("settings", "log_bytes", "deleted"),
+    [(KEEPS_20, 1000, 80), (KEEPS_20, 1001, 100), (KEEPS_20, None, 100), (SILENT, 0, 100)],
+)
+def test_an_older_node_is_assumed_to_purge_everything_unless_its_settings_keep_entries(settings, log_bytes, deleted):
+    mine = session()
+    mine.engine.settings.return_value = {1: settings}
+    observed = poll({1: {"version": "0.8.0", "log_bytes": log_bytes}})
+    action = purge_log(mine, observed, 1, 60, strict=False, snapshots=True)
+    assert f"automatic purge may delete entries up to {deleted}" in steps(action)
+
+
 @pytest.mark.parametrize(("matching", "is_named"), [(39, True), (40, False)])
 def test_a_purge_names_a_follower_that_still_needs_the_entries(matching, is_named):
     observed = poll(targets={3: {"matching": log_id(matching)}})
@@ -526,6 +572,11 @@ def test_on_a_full_disk_a_purge_waits_until_the_engine_serves(before, after, lea
     assert ("started" in (action.seen(poll({2: after | {"purged": log_id(50)}}, leader=leader)) or "")) is is_seen
 
 
+@pytest.mark.parametrize(("before", "waits"), [(full_disk(), True), ({}, False)])
+def test_only_a_purge_on_a_full_disk_waits_longer_while_the_node_catches_up(before, waits):
+    assert purge(50, **before).works(poll()) is waits
+
+
 def test_a_purge_on_a_full_disk_does_not_wait_for_the_purges_of_a_quorum():
     after = poll({1: {"purged": log_id(50)}, 2: full_disk(), 3: full_disk()}, leader=None)
     assert "quorum" in purge(50, **full_disk()).seen(after)
@@ -558,6 +609,7 @@ def test_a_purge_on_a_full_disk_must_free_space_unless_strict_refuses_it_first(u
         (None, {"free_bytes": 0}, "ok", ["measuring"]),
         (300, {"free_bytes": 0}, "ok", ["300 B"]),
         (0, {"free_bytes": 900}, "ok", ["900 B free"]),
+        (0, {"free_bytes": 0, "over_quota": True}, "ok", ["higher disk quota"]),
         (0, {"free_bytes": 899}, "fail", ["has 899 B", "no whole log file"]),
         (0, {"free_bytes": 0, "snapshot": None}, "fail", ["has 0 B", "no snapshot"]),
     ],
@@ -644,6 +696,12 @@ def test_a_leader_without_a_successor_is_told_how_to_get_one(observed, advised):
 
 def test_a_transfer_to_the_leader_does_not_judge_its_fitness():
     assert objections(transfer(poll({1: DAMAGED}), 1)) == {}
+
+
+@pytest.mark.parametrize(("flow", "waits"), [("probe", [WAIT]), ("replicate", [])])
+def test_a_learner_is_advised_to_be_promoted_once_it_has_caught_up(flow, waits):
+    action = transfer(poll(learners=(4,), targets={4: {"state": flow}}), 4)
+    assert rule(action, "target-voter").hint.commands == [*waits, Command("member promote", 4)]
 
 
 def test_a_voter_is_not_advised_to_be_promoted():

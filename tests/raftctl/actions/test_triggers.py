@@ -264,6 +264,13 @@ def test_a_skipped_node_is_advised_the_typed_line(cluster, raftctl):
     assert advised in raftctl("purge-log 70 --all --snapshot --timeout 9s --yes", code=10).err
 
 
+@pytest.mark.parametrize("free_bytes", [2**40, 1000])
+def test_a_strict_purge_beyond_the_snapshot_is_advised_the_typed_line(cluster, raftctl, free_bytes):
+    cluster.nodes[1]["free_bytes"] = free_bytes
+    line = "purge-log 70 --strict --timeout 9s --yes"
+    assert f"raftctl {line} --snapshot\n" in raftctl(line, code=5).err
+
+
 LATER = {"snapshot": "trigger snapshot --node 3", "purge-log --upto 40 --yes": "purge-log --upto 40 --yes --node 3"}
 
 
@@ -616,7 +623,8 @@ def test_a_plain_yes_does_not_depose_a_leader_that_was_elected_during_the_questi
     cluster.lead(None)
     types("y")
     monkeypatch.setattr("sys.stdin.readline", lambda: cluster.lead(1, term=3) or "y\n")
-    assert "node 1 has become the leader" in raftctl("trigger elect --node 2 --force", code=6).err
+    said = raftctl("trigger elect --node 2 --force", code=6).err
+    assert mentions(said, "node 1 has become the leader", "nothing was changed")
     assert cluster.mutations == []
 
 

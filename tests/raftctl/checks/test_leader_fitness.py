@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from raft_engine.common.limits import LAG_MAX
-from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
+from raftctl.checks.leader_fitness import best_successor, find_source, why_unfit_to_lead
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.polls import STOPPED, cases, poll
@@ -79,3 +79,8 @@ def test_among_unfit_voters_only_the_priority_of_a_prompt_one_counts(status, rep
 def test_a_drained_voter_is_preferred_to_one_that_has_not_caught_up():
     observed = poll(own={3: {"runtime_config": {"enable_elect": False}}}, replication={2: {"lag": LAG_MAX + 1}})
     assert best_successor(observed, [2, 3]) == 3
+
+
+@pytest.mark.parametrize(("observed", "target", "source"), [(poll(), 1, 2), (poll(leader=3), 1, 3), (poll(voters=1), 1, 1)])
+def test_the_leader_sends_its_data_unless_it_is_the_target_and_has_a_successor(observed, target, source):
+    assert find_source(observed, target).node_id == source

@@ -27,6 +27,7 @@ from raftctl.checks.space_rules import (
     space_after_purge,
     space_for_fewer_voters,
 )
+from raftctl.text import human_bytes
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.polls import (
@@ -277,6 +278,16 @@ def test_one_intact_voter_is_enough(damaged):
     assert check_intact_copy(poll(own=dict.fromkeys(damaged, DAMAGED)), [3]) == []
 
 
+def test_a_voter_whose_log_ends_at_the_last_purged_entry_is_intact():
+    assert check_intact_copy(poll(own={1: DAMAGED | PURGED, 2: {"last_log": log_id(50)}}), [3]) == []
+
+
+def test_a_silent_voter_is_named_because_it_may_have_intact_data():
+    (found,) = check_intact_copy(poll(learners=1, own={1: DAMAGED, 3: DAMAGED}, silent=[2, 4]), [3])
+    assert found.measured == "node 1 has no intact data, and node 2 is not up"
+    assert "start node 2, which" in found.hint
+
+
 FILE = 900 * MIB
 ROWS = 200 * MIB + 10 * 1000
 STORE = {"keys": 1000, "bytes": 200 * MIB, "file_bytes": FILE}
@@ -315,7 +326,8 @@ def test_the_target_needs_space_for_what_it_receives(leader, target, data_bytes)
 
 def test_a_quota_of_unknown_size_refuses_no_rebuild():
     observed = with_store({}, {"version": "0.9.0", "free_bytes": 0, "over_quota": True})
-    assert enough_space(observed, 3).verdict == "warn"
+    found = enough_space(observed, 3)
+    assert (found.verdict, found.overridable) == ("warn", True)
 
 
 @cases(
@@ -474,6 +486,17 @@ def test_a_rebuild_warns_if_the_reserve_will_not_fit(missing, verdict):
     assert enough_space(with_store(CHECKPOINT | reserve, {"free_bytes": FILE + 500 * MIB - missing}), 3).verdict == verdict
 
 
+def test_the_warning_of_the_reserve_uses_the_reserve_of_the_target():
+    target = {
+        "version": "0.8.0",
+        "free_bytes": FILE + 400 * MIB,
+        "reserve": {"reserve_bytes": 500 * MIB, "available_bytes": 0},
+    }
+    found = enough_space(with_store(CHECKPOINT, target), 3)
+    assert (found.verdict, found.overridable) == ("warn", True)
+    assert mentions(found.measured, "GiB free", "puts are refused")
+
+
 @cases(
     "free, flow, verdict",
     {
@@ -492,6 +515,18 @@ def test_a_new_member_needs_space_for_the_data_and_should_have_its_reserve(free,
     with_learner = poll(learners=1, own=own, replication={4: {"state": flow or "probe"}})
     observed = with_learner if flow else poll(own=own)
     assert check_space_on_new_member(observed, with_learner.status(4)).verdict == verdict
+
+
+@pytest.mark.parametrize(("observed", "status"), [(poll(leader=None), poll().status(3)), (poll(), None)])
+def test_the_space_of_a_new_member_is_unknown_without_a_leader_or_a_status(observed, status):
+    assert "unknown" in check_space_on_new_member(observed, status).measured
+
+
+def test_a_new_member_that_reports_no_store_is_told_to_free_space_for_the_database_and_the_reserve():
+    new = {"free_bytes": FILE - 7 * MIB, "kv": None, "version": "0.8.0"}
+    own = {1: CHECKPOINT | {"kv": STORE, "version": "0.8.0"}, 4: new}
+    found = check_space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4))
+    assert f"free {human_bytes(SPACE_RESERVE_BYTES + 7 * MIB)} on node 4" in found.hint
 
 
 @pytest.mark.parametrize(("free", "verdict"), [(FILE, "ok"), (STORE["bytes"], "fail")])

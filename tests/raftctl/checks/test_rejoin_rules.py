@@ -114,6 +114,12 @@ def test_a_node_with_a_new_directory_is_sent_to_a_blank_rejoin(fields):
     assert "is new" in found.hint
 
 
+def test_a_learner_that_is_receiving_its_first_snapshot_is_not_rebuilt():
+    observed = poll(2, learners=1, own={3: {"birth": "blank"}}, replication={3: {"state": "snapshot"}})
+    found = identity(observed)
+    assert (found.verdict, "its first snapshot" in found.measured) == ("fail", True)
+
+
 def test_a_directory_is_not_called_new_if_no_incarnation_is_expected():
     found = identity(poll(membership={"incarnations": {}}))
     assert (found.verdict, found.measured.endswith("none expected"), commands(found)) == ("fail", True, [])
