@@ -30,8 +30,8 @@ class Bound:
     `of_process`: a restart begins it anew, so it says something only of a process that lived
     through that half.
 
-    `step`: one sudden rise of up to this size does not count. The allocator keeps the memory of a peak, such as
-    a snapshot transfer, and the highest peak may come at any time.
+    `step`: one sudden rise does not count if the figure rises by no more than this in all. The allocator keeps the
+    memory of a peak, such as a snapshot transfer, and the highest peak may come at any time.
     """
 
     unit: str
@@ -113,14 +113,13 @@ def slope(points: Sequence[tuple[float, float]]) -> float:
     return statistics.median(slopes) if slopes else 0.0
 
 
-def without_largest_step(points: Sequence[tuple[float, float]], limit: float) -> list[tuple[float, float]]:
-    """Reduce the largest rise between two neighbouring points to the median rise, but by at most `limit`."""
-    rises = {x2: y2 - y1 for (_, y1), (x2, y2) in pairwise(points)}
-    if not rises:
-        return list(points)
+def without_single_step(points: Sequence[tuple[float, float]], limit: float) -> Sequence[tuple[float, float]]:
+    """Leave out the largest rise between two neighbouring points, unless all rises together exceed `limit`."""
+    rises = {x2: y2 - y1 for (_, y1), (x2, y2) in pairwise(points) if y2 > y1}
+    if not rises or sum(rises.values()) > limit:
+        return points
     at = max(rises, key=rises.__getitem__)
-    excess = min(limit, rises[at] - statistics.median(rises.values()))
-    return [(x, y - excess if x >= at else y) for x, y in points]
+    return [(x, y - rises[at] if x >= at else y) for x, y in points]
 
 
 @dataclass(frozen=True)
@@ -158,7 +157,7 @@ def growth(node: int, name: str, samples: Sequence[Sample], minutes: float) -> G
     median, bound = statistics.median(values), BOUNDS[name]
     allowed = max(bound.least, bound.share * median)
     restarts = max(0, len({sample.pid for sample in later}) - 1)
-    rise = slope(without_largest_step(points, bound.step)) * minutes / 2
+    rise = slope(without_single_step(points, bound.step)) * minutes / 2
     return Growth(node, name, values[0], median, values[-1], rise, allowed, restarts)
 
 

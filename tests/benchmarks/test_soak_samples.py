@@ -80,7 +80,7 @@ def test_noise_and_what_comes_and_goes_are_no_growth():
 
 @pytest.mark.parametrize(
     ("steps", "grows"),
-    [({23: 4.0}, False), ({18: 4.0, 23: 4.0, 27: 4.0}, True), ({23: 12.0}, True)],
+    [({23: 4.0}, False), ({20: 4.0, 25: 4.0}, True), ({18: 4.0, 23: 4.0, 27: 4.0}, True), ({23: 12.0}, True)],
 )
 def test_one_small_step_of_the_allocator_is_no_growth_but_repeated_or_large_steps_are(steps, grows):
     def rss(minute):
