@@ -9,7 +9,7 @@ import re
 from functools import cache
 from importlib import import_module
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 
 @cache

@@ -2,5 +2,5 @@
 apiVersion: v2
 name: raft
 description: A replicated key-value store with TLS and tokens, and raftctl to operate it
-version: 0.9.0
+version: 0.10.0
 kubeVersion: ">=1.23.0-0"
