@@ -176,16 +176,16 @@ pins: $(TOOLS) ## Write constraints.txt again after a change of dependencies; UP
 		$(if $(UPGRADE),--upgrade) --group dev --group docs --group mutation --group release --output-file constraints.txt pyproject.toml
 
 simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
-	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds $(FIRST_SEED)..$(FIRST_SEED) --hours $(HOURS) --jobs 2 --profile mixed
+	@$(PYTHON_OF_BUILD) -m tests.simulation.simulate --seeds $(FIRST_SEED)..$(FIRST_SEED) --hours $(HOURS) --jobs 2 --profile mixed
 
 simulate-sample: $(TOOLS) $(NEEDED_BY_BUILD) ## What each change must pass: the first 20 clusters of simulate-slice
-	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..20 --seconds 57 --jobs 2 --profile mixed --twice 2
+	@$(PYTHON_OF_BUILD) -m tests.simulation.simulate --seeds 1..20 --seconds 57 --jobs 2 --profile mixed --twice 2
 
 simulate-slice: $(TOOLS) $(NEEDED_BY_BUILD) ## SEEDS=300 clusters, every kind and pair of faults, 20 seeds run twice
-	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..$(SEEDS) --seconds 57 --jobs 2 --profile mixed --every-kind --virtual-hours $$(($(SEEDS) / 50)) --twice 20
+	@$(PYTHON_OF_BUILD) -m tests.simulation.simulate --seeds 1..$(SEEDS) --seconds 57 --jobs 2 --profile mixed --every-kind --virtual-hours $$(($(SEEDS) / 50)) --twice 20
 
 simulate-rejoins: $(TOOLS) $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back under all other faults, until REJOINS=50 of them are whole again
-	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --rejoins $(REJOINS) --seconds 40 --jobs 2
+	@$(PYTHON_OF_BUILD) -m tests.simulation.simulate --rejoins $(REJOINS) --seconds 40 --jobs 2
 
 simulate-operator: $(TOOLS) ## The real raftctl on simulated clusters under faults: COMMANDS=10000 commands on new seeds, or from FIRST=1 on; JOBS=2
 	@$(BIN)/python -m tests.operator --commands $(COMMANDS) --first $(FIRST) --jobs $(JOBS)

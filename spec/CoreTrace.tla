@@ -2,7 +2,7 @@
 (* Is a run of the simulator a behaviour of Core?
 
    TraceData is written by scripts/traces.py: Runs, each with the servers that
-   its cluster began with and its lines (raft_engine/testing/sim/trace.py).  A
+   its cluster began with and its lines (tests/simulation/trace_recorder.py).  A
    line names the step, so there is nothing to guess but what a crash has left;
    the last line of an event says what the node is like afterwards, and that
    must be what Core makes of it.  A run is accepted when its last line is

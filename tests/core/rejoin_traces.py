@@ -18,14 +18,14 @@ from typing import Final
 
 from raft_engine.config import Config
 from raft_engine.core.commands import Command, Respond
-from raft_engine.testing.scenarios.cluster import Actor, Cluster, Flight
-from raft_engine.testing.scenarios.commands import perform
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import VoteRequest
 from raft_engine.types.outcomes import BarrierOutcome, Outcome
 from raft_engine.types.vote import NO_VOTE
+from tests.scenarios.cluster import Actor, Cluster, Flight
+from tests.scenarios.commands import perform
 
 X, P, W, A, B = 1, 2, 3, 4, 5
 LEASE_IS_OVER_MS: Final = 200.0

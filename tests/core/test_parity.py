@@ -9,8 +9,6 @@ import pytest
 
 from raft_engine.core.commands import AppendEntries, Apply, ReplicateEntries, SetPeers, StoreSnapshotChunk, TruncateLog
 from raft_engine.core.events import MembershipChangeRequested, MessageReceived, PeerConnected, PeerLost, SnapshotInstalled
-from raft_engine.testing.scenarios.cluster import Cluster
-from raft_engine.testing.scenarios.commands import new_cluster, perform
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.membership import EMPTY_MEMBERSHIP
@@ -35,6 +33,8 @@ from tests.core.builder import (
     sent,
     vote,
 )
+from tests.scenarios.cluster import Cluster
+from tests.scenarios.commands import new_cluster, perform
 
 
 def change(node: Node, voters: set[int], **expect):

@@ -27,7 +27,6 @@ from raft_engine.core.events import (
     TransferLeaderRequested,
 )
 from raft_engine.core.progress import Mode
-from raft_engine.testing.scenarios.commands import new_cluster, perform
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import NodeId
@@ -63,6 +62,7 @@ from tests.core.builder import (
     sent,
     vote,
 )
+from tests.scenarios.commands import new_cluster, perform
 
 PRE_VOTE_OFF = {"enable_pre_vote": False}
 """The paper's election has one round."""

@@ -36,11 +36,11 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.scenario import difference, main, parse, replay
-from raft_engine.testing.scenarios.commands import COMMANDS, ScenarioError, usages
-from raft_engine.testing.scenarios.disk import DiskImage
-from raft_engine.testing.scenarios.safety import Safety
+from raft_engine.testing.sim.disk_image import DiskImage
 from tests.core.builder import Node, append, at, elected, entry, leader, leads, vote
+from tests.scenarios.commands import COMMANDS, ScenarioError, usages
+from tests.scenarios.replay import difference, main, parse, replay
+from tests.scenarios.safety import Safety
 
 HERE = Path(__file__).parent
 FILES = sorted((HERE / "scenarios").glob("*/*.txt"))
@@ -169,7 +169,7 @@ def test_the_command_lists_the_words(tmp_path: Path):
 
 
 def _command(where: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "raft_engine.testing.scenario", *arguments]
+    command = [sys.executable, "-m", "tests.scenarios.replay", *arguments]
     return subprocess.run(command, check=False, cwd=where, capture_output=True, text=True)
 
 

@@ -109,7 +109,7 @@ def put_in(mutant: Mutant) -> None:
 
 def run_campaign_command(mutant: Mutant, arguments: Sequence[str]) -> int:
     put_in(mutant)
-    from raft_engine.testing.simulate import main as simulate_main
+    from tests.simulation.simulate import main as simulate_main
 
     return simulate_main(arguments)
 
@@ -131,8 +131,8 @@ def run_in_this_process(mutant: Mutant, by: str, seconds: float) -> int:
 
 
 def _by_seeds(seeds: str, seconds: float, profile: str) -> int:
-    from raft_engine.testing.fault_profile import simulate
-    from raft_engine.testing.simulate import parse_seeds
+    from tests.simulation.fault_profile import simulate
+    from tests.simulation.simulate import parse_seeds
 
     wanted = parse_seeds(seeds if ".." in seeds else f"1..{seeds}")
     for seed in wanted:
@@ -158,7 +158,7 @@ def _by_trace(what: str) -> int:
 
 
 def _by_scenario(what: str) -> int:
-    from raft_engine.testing.scenario import difference
+    from tests.scenarios.replay import difference
 
     try:
         found = difference(SCENARIOS / f"{what}.txt")

@@ -23,13 +23,13 @@ from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import new_incarnation
-from raft_engine.testing.fault_profile import profile_of, quiet
 from raft_engine.testing.sim.node import DATA, SimNode
 from raft_engine.testing.simulator import CALM, Simulation
 from raft_engine.types.entry import Entry, EntryKind, decode_record, make_entry
 from raft_engine.types.ids import NOBODY, LogIndex, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raftctl.checks.recovery import Choice, Report, choose, read_report
+from tests.simulation.fault_profile import profile_of, quiet
 from tests.skips import does_not_apply
 
 pytestmark = pytest.mark.slow

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.campaign import Tally
-from raft_engine.testing.fault_profile import profile_of, simulate
 from raft_engine.testing.sim.faults import KINDS, PAIRS
-from raft_engine.testing.simulate import main
 from raft_engine.testing.simulator import CALM, MEMBERSHIP, Simulation
+from tests.simulation.campaign import Tally
+from tests.simulation.fault_profile import profile_of, simulate
+from tests.simulation.simulate import main
 
 ROOT = Path(__file__).parents[2]
 REGRESSIONS = [
@@ -24,7 +24,9 @@ REGRESSIONS = [
     for line in (Path(__file__).parent / "regressions.txt").read_text("utf-8").splitlines()
     if line and not line.startswith("#")
 ]
-HASH = "from raft_engine.testing.fault_profile import simulate; print(*(simulate(s, 5).trace_hash.hexdigest() for s in (7, 8, 9)))"
+HASH = (
+    "from tests.simulation.fault_profile import simulate; print(*(simulate(s, 5).trace_hash.hexdigest() for s in (7, 8, 9)))"
+)
 
 
 @pytest.mark.slow
@@ -159,7 +161,7 @@ def test_a_campaign_says_what_was_not_met(capsys):
 
 
 def test_virtual_hours_are_required_without_every_kind(capsys, monkeypatch):
-    monkeypatch.setattr("raft_engine.testing.simulate.tally_of", lambda _seed, setting: Tally(1, setting.seconds))
+    monkeypatch.setattr("tests.simulation.simulate.tally_of", lambda _seed, setting: Tally(1, setting.seconds))
     assert 0 == main(["--seeds", "1..2", "--seconds", "1800", "--virtual-hours", "1"])
     assert 1 == main(["--seeds", "1..1", "--seconds", "1800", "--virtual-hours", "1"])
     assert "0.50 virtual cluster hours were simulated, not 1\n" == capsys.readouterr().err

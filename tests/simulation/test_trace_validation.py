@@ -10,9 +10,9 @@ from dataclasses import replace
 
 import pytest
 
-from raft_engine.testing.sim.trace import Line, TraceRecorder
 from raft_engine.testing.simulator import CALM, Simulation
 from tests.simulation.known_bugs import KNOWN_BUGS
+from tests.simulation.trace_recorder import Line, TraceRecorder
 from tests.simulation.traces import ALTERATIONS, BUGS, altered, module, record, why_rejected
 
 SEEDS = (2, 4)

@@ -6,7 +6,7 @@
     python tests/simulation/traces.py --seed 7                one run; a rejected one is shown with the line where it stopped
     python tests/simulation/traces.py --bug grants_twice_in_a_term   runs of a core with a known bug, until one is rejected
 
-Runs are recorded by `raft_engine.testing.sim.trace` with the fault profile of their seed, without what the
+Runs are recorded by `tests.simulation.trace_recorder` with the fault profile of their seed, without what the
 specification does not know (bit rot, images put back, planned rejoins). An altered run is an
 accepted one with one line dropped, doubled, moved or with another number in it. The exit code is 1
 when a run is rejected, or an altered one or a bug is not; 2 when Java is missing.
@@ -35,7 +35,7 @@ if __name__ == "__main__":
 from scripts.tlc import SPEC, MissingToolError, java_command  # noqa: E402 (the path must be set first)
 
 if "--bug" not in sys.argv:
-    from raft_engine.testing.sim.trace import After, Line, TraceRecorder
+    from tests.simulation.trace_recorder import After, Line, TraceRecorder
 
 EVENTS = 500
 """Lines of each run."""
@@ -76,8 +76,8 @@ def record(seed: int, events: int = EVENTS) -> Run:
     """Return the run of a seed; it is shorter where something happened that the specification does
     not know.
     """
-    from raft_engine.testing.fault_profile import profile_of, quiet
     from raft_engine.testing.simulator import Simulation
+    from tests.simulation.fault_profile import profile_of, quiet
 
     profile = profile_of(seed)
     faults = replace(profile.faults, rot_per_s=0.0, rollbacks_per_s=0.0, rejoins_per_s=0.0)
@@ -413,9 +413,9 @@ def _bug_in_this_process(name: str, first: int) -> int:
     from tests.simulation.mutants import known, put_in
 
     put_in(known(name))
-    from raft_engine.testing.sim import trace
+    from tests.simulation import trace_recorder
 
-    globals().update({each: getattr(trace, each) for each in ("After", "Line", "TraceRecorder")})
+    globals().update({each: getattr(trace_recorder, each) for each in ("After", "Line", "TraceRecorder")})
     batch: list[Run] = []
     for seed in range(first, first + BUG_SEEDS + 1):
         batch.append(record(seed))

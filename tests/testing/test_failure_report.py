@@ -14,9 +14,9 @@ import pytest
 from raft_engine.testing.failure_report import code_version, explain, numbers, parse_numbers
 from raft_engine.testing.minimising import Schedule
 from raft_engine.testing.sim.failure import PROMISES, SimulationFailed
-from raft_engine.testing.simulate import main
 from raft_engine.testing.simulator import Faults, Simulation
 from tests.builds import puts_a_bug_into_the_source
+from tests.simulation.simulate import main
 
 ROOT = Path(__file__).parents[2]
 MUTANTS = ROOT / "tests" / "simulation" / "mutants.py"
@@ -48,7 +48,7 @@ def test_a_real_bug_is_explained_by_a_shorter_schedule_that_still_fails(name, se
     assert float(size[2]) < 10
     assert re.search(r"^seed \d+ FAILED, with (commit|raftctl) \S+", text)
     assert max(map(len, (line for line in text.splitlines() if "python -m" not in line))) <= 120
-    options = text.rstrip().splitlines()[-1].partition("raft_engine.testing.simulate ")[2]
+    options = text.rstrip().splitlines()[-1].partition("tests.simulation.simulate ")[2]
     assert f"--seed {seed} " in options
     again = campaign(name, options)
     assert again.returncode == 1, again.stderr
@@ -63,7 +63,7 @@ def last_steps(text):
 
 def run_here(options):
     """Run the same schedule on the code as it is."""
-    command = [sys.executable, "-m", "raft_engine.testing.simulate", *options.split()]
+    command = [sys.executable, "-m", "tests.simulation.simulate", *options.split()]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
 
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from raft_engine.testing.fault_profile import copies_profile_of
 from raft_engine.testing.sim.copies import WorstMoment
 from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.node import DATA
 from raft_engine.testing.simulator import CALM, Simulation
 from tests.messages import mentions
+from tests.simulation.fault_profile import copies_profile_of
 from tests.simulation.running import follower, go_on, leader
 
 pytestmark = pytest.mark.slow

@@ -6,9 +6,9 @@ import pytest
 
 from raft_engine.testing.sim.node import DATA
 from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, OLDER_COPY, PLANNED, WAYS
-from raft_engine.testing.simulate import main
 from raft_engine.testing.simulator import Faults, Simulation
 from tests.simulation.running import follower, go_on, leader, simulation
+from tests.simulation.simulate import main
 
 pytestmark = pytest.mark.slow
 

@@ -31,7 +31,7 @@ from raft_engine.core.reading import CLOCK_DRIFT
 from raft_engine.core.replication import quorum_acked_at
 from raft_engine.kv.commands import PUT, Applied, Command, decode_command
 from raft_engine.runtime.log_worker import LogCommand
-from raft_engine.testing.scenarios.disk import DiskImage
+from raft_engine.testing.sim.disk_image import DiskImage
 from raft_engine.testing.sim.node import CheckedMachine, SimNode, World
 from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind
 from raft_engine.types.ids import PeerId

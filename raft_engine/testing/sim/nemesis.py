@@ -36,11 +36,11 @@ from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES, decode_segment_header
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.two_slots import SLOT_BYTES
-from raft_engine.testing.scenarios.disk import DiskImage
 from raft_engine.testing.sim.clients import Users
 from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.copies import Action, Copies
 from raft_engine.testing.sim.disk import Tree
+from raft_engine.testing.sim.disk_image import DiskImage
 from raft_engine.testing.sim.faults import CONTEST_STREAM, COUP_STREAM, slot_of
 from raft_engine.testing.sim.leader_restarts import LeaderRestarts
 from raft_engine.testing.sim.network import both_ways

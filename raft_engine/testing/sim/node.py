@@ -50,10 +50,10 @@ from raft_engine.runtime.tickets import Tickets
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.interface import HeldState, SendsFile, StateMachine
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
-from raft_engine.testing.scenarios.disk import DiskImage
 from raft_engine.testing.sim.copy_confirmation import Confirming, Surroundings
 from raft_engine.testing.sim.descriptors import Descriptors
 from raft_engine.testing.sim.disk import ROOT, SECTOR_BYTES, Change, SimDisk, SimFiles, Write
+from raft_engine.testing.sim.disk_image import DiskImage
 from raft_engine.testing.sim.faults import Chaos
 from raft_engine.testing.sim.file_store import FileStore
 from raft_engine.testing.sim.handshake import Handshakes

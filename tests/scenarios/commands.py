@@ -43,14 +43,14 @@ from raft_engine.core.events import (
 )
 from raft_engine.core.progress import Progress
 from raft_engine.errors import ConfigError
-from raft_engine.testing.scenarios.cluster import Actor, Cluster, Flight, address_of, describe, describe_hard_state, short
-from raft_engine.testing.scenarios.disk import DiskImage
+from raft_engine.testing.sim.disk_image import DiskImage
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import NOBODY, LogIndex, NodeId, Term
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation
 from raft_engine.types.vote import Vote
+from tests.scenarios.cluster import Actor, Cluster, Flight, address_of, describe, describe_hard_state, short
 
 WAIT_MS = 1000.0
 STEP_MS = 10.0

@@ -10,9 +10,9 @@
 A file is a sequence of steps. A step has one or more command lines, the line `----`, and the exact
 output up to the next empty line. Comments begin with `#`.
 
-    python -m raft_engine.testing.scenario FILES            compare
-    python -m raft_engine.testing.scenario --rewrite FILES  record the output
-    python -m raft_engine.testing.scenario --words          list the commands
+    python -m tests.scenarios.replay FILES            compare
+    python -m tests.scenarios.replay --rewrite FILES  record the output
+    python -m tests.scenarios.replay --words          list the commands
 
 Commit a rewritten file only if you can explain its difference.
 
@@ -28,8 +28,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from raft_engine.testing.scenarios.cluster import Cluster
-from raft_engine.testing.scenarios.commands import ScenarioError, new_cluster, perform, usages
+from tests.scenarios.cluster import Cluster
+from tests.scenarios.commands import ScenarioError, new_cluster, perform, usages
 
 SEPARATOR = "----"
 NO_OUTPUT = "ok"
@@ -157,9 +157,7 @@ def _process_file(path: Path, *, rewrite: bool) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Compare or rewrite files. Return the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="python -m raft_engine.testing.scenario", description=(__doc__ or "").split("\n")[0]
-    )
+    parser = argparse.ArgumentParser(prog="python -m tests.scenarios.replay", description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--rewrite", action="store_true", help="record what happens")
     parser.add_argument("--words", action="store_true", help="list the words of the language")
     parser.add_argument("files", nargs="*", type=Path)

@@ -53,8 +53,7 @@ from raft_engine.core.events import (
 )
 from raft_engine.core.state import READ_IDS
 from raft_engine.runtime.log_worker import LogCommand
-from raft_engine.testing.scenarios.disk import DiskImage, Machine, restored_from
-from raft_engine.testing.scenarios.safety import Safety
+from raft_engine.testing.sim.disk_image import DiskImage
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import Incarnation, LogIndex, NodeId, PeerId, Term, Ticket
@@ -82,6 +81,8 @@ from raft_engine.types.outcomes import (
     WriteOutcome,
 )
 from raft_engine.types.snapshot import SnapshotMeta
+from tests.scenarios.machine import Machine, restored_from
+from tests.scenarios.safety import Safety
 
 ROUNDS_MAX = 1000
 """If messages are still in flight after this many rounds, they will never stop."""

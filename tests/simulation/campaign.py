@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 
-from raft_engine.testing.fault_profile import simulate
 from raft_engine.testing.sim.failure import SimulationFailed
 from raft_engine.testing.sim.faults import COUNTED_ALONE, KINDS, PAIRS
 from raft_engine.testing.sim.rejoin_tracking import COPIED, WAYS
+from tests.simulation.fault_profile import simulate
 
 
 @dataclass(frozen=True)

@@ -166,7 +166,7 @@ def _stream(name: str, seed: int) -> random.Random:
 
     The name is a part of the stream's seed, so it must not change. In these names, "weather" means the mix of faults.
     """
-    return random.Random(f"{name} {seed}")  # noqa: S311 (a simulation must be repeatable)
+    return random.Random(f"{name} {seed}")
 
 
 def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:

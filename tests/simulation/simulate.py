@@ -1,7 +1,7 @@
 """Runs many simulated clusters, one for each seed: the campaign command.
 
-    python -m raft_engine.testing.simulate --seeds 1..500 --seconds 20
-    python -m raft_engine.testing.simulate --hours 2 --jobs 2
+    python -m tests.simulation.simulate --seeds 1..500 --seconds 20
+    python -m tests.simulation.simulate --hours 2 --jobs 2
 
 Each seed determines its own faults (`fault_profile`).
 The report of a failure has the broken guarantee, the shortest schedule of faults that breaks it, a
@@ -28,9 +28,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import count
 
-from raft_engine.testing.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
 from raft_engine.testing.failure_report import BUDGET_S, explain, parse_numbers, parse_range, selection
-from raft_engine.testing.fault_profile import FAULT_PROFILES, simulate
 from raft_engine.testing.minimising import Runner, Schedule
 from raft_engine.testing.sim.failure import SimulationFailed
 from raft_engine.testing.sim.faults import AllBut
@@ -38,8 +36,10 @@ from raft_engine.testing.sim.node import Watch
 from raft_engine.testing.sim.rejoin_tracking import WAYS
 from raft_engine.testing.sim.sequence_chart import ROWS
 from raft_engine.testing.simulator import Simulation
+from tests.simulation.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
+from tests.simulation.fault_profile import FAULT_PROFILES, simulate
 
-_PROGRAM = "python -m raft_engine.testing.simulate"
+_PROGRAM = "python -m tests.simulation.simulate"
 _PROGRESS_EVERY_S = 10
 
 
@@ -74,7 +74,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=float, default=20.0, help="virtual seconds of faults per seed (default 20)")
     add("--nodes", type=int, help="size of every cluster; default: chosen per seed")
     profile_help = "rejoins: nodes are constantly wiped, lost and set back; stalls: disks hang; mixed: all profiles in turn"
-    add("--profile", "--weather", choices=FAULT_PROFILES, default="any", help=profile_help)
+    add("--profile", choices=FAULT_PROFILES, default="any", help=profile_help)
     rejoins_help = "use the fault profile `rejoins` until N nodes have returned, some in each way"
     add("--rejoins", type=int, default=0, metavar="N", help=rejoins_help)
     add("--hours", type=float, help="run new seeds for this many hours of real time")

@@ -1,1 +1,0 @@
-"""The commands of scenario files, for `raft_engine.testing.scenario`."""
