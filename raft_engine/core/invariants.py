@@ -57,7 +57,7 @@ def _check_leader(state: RaftState) -> None:
         assert leader.needs_no_membership_step(state.membership, state.me)
     last = state.log.last.index
     for progress in leader.progress.values():
-        if progress.mode is Mode.REVERTED:
+        if progress.mode is Mode.FENCED:
             assert progress.matching == 0
         else:
             assert progress.matching < progress.next

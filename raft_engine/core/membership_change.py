@@ -197,7 +197,7 @@ def _why_too_far_behind_to_vote(state: RaftState, progress: Progress | None) -> 
     if progress is None or not progress.matching:
         return "has no entries yet"
     lag = state.log.last.index - progress.matching
-    if progress.mode is Mode.REVERTED or lag > state.config.replication_lag_threshold:
+    if progress.mode is Mode.FENCED or lag > state.config.replication_lag_threshold:
         return f"is {lag} entries behind, more than {state.config.replication_lag_threshold}"
     return ""
 

@@ -3,9 +3,7 @@
     PROBE      the last common entry is unknown: one request at a time
     REPLICATE  the last common entry is known: many requests in flight
     SNAPSHOT   entries that it needs are purged: a snapshot is being sent
-    REVERTED   it lacks acknowledged entries without permission: it counts for no quorum
-
-A target in mode REVERTED is fenced.
+    FENCED     it lacks acknowledged entries without permission: it counts for no quorum
 
 A session groups requests with their answers. Whenever requests in flight become meaningless
 (connection lost, conflict, permission given), a new session begins and answers of older sessions
@@ -38,7 +36,7 @@ class Mode(enum.Enum):
     PROBE = "probe"
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
-    REVERTED = "reverted"
+    FENCED = "reverted"  # the name that the status reports
 
 
 class Inflight(msgspec.Struct, gc=False):
@@ -121,7 +119,7 @@ class Progress:
     @property
     def counts(self) -> bool:
         """Whether the target's answers count for a quorum."""
-        return self.mode is not Mode.REVERTED
+        return self.mode is not Mode.FENCED
 
     def is_armed(self, now: Millis) -> bool:
         """Return whether the target may return with less than it acknowledged.
@@ -182,10 +180,10 @@ class Progress:
         self.sent_upto = max(self.sent_upto, meta.last_log_id.index)
         self.next = max(meta.last_log_id.index, self.matching) + 1
 
-    def quarantine(self, session: int) -> None:
-        """Fence the target, which has lost entries without permission: in mode REVERTED it counts for no quorum."""
+    def fence(self, session: int) -> None:
+        """Fence the target, which has lost entries without permission. It then counts for no quorum."""
         self.session = session
-        self._enter(Mode.REVERTED)
+        self._enter(Mode.FENCED)
         self.matching = 0
 
     def forget(self, session: int) -> None:

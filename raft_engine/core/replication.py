@@ -1,7 +1,7 @@
 """Replication: the leader appends entries, sends them, counts acknowledgements and backs off.
 
 A target's `Progress` has one of four modes: PROBE searches for the last common entry, REPLICATE streams entries, SNAPSHOT
-sends a snapshot, and REVERTED is fenced (rule 4). Each request carries its session and its round, which its answer
+sends a snapshot, and FENCED counts for no quorum (rule 4). Each request carries its session and its round, which its answer
 repeats.
 
 Rules:
@@ -391,7 +391,7 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
     progress.fitness = response.fitness
     progress.priority = response.priority
     progress.received = response.last
-    is_fenced = progress.mode is Mode.REVERTED  # its acknowledgements are not recorded
+    is_fenced = progress.mode is Mode.FENCED  # its acknowledgements are not recorded
     has_advanced = False if is_fenced else progress.accept(response.matching.index)
     if has_advanced:
         if progress.matching > state.committed:
@@ -474,7 +474,7 @@ def note_contact(leader: LeaderState, progress: Progress, round_: int, now: Mill
 def _on_conflict(state: RaftState, progress: Progress, response: AppendResponse, now: Millis, out: Outbox) -> None:
     """Handle a target that lacks the entry before those sent: it has reverted, or the probe must go further back."""
     conflict = response.conflict.index
-    if progress.mode is Mode.REVERTED:
+    if progress.mode is Mode.FENCED:
         return
     if response.check:
         # The target had acknowledged the entry that it lacks (rule 4).
@@ -508,7 +508,7 @@ def _on_revert(state: RaftState, progress: Progress, last: LogId, now: Millis, o
         out.report("revert_allowed", detail, node_id)
     else:
         _panic_if_configured(state, detail)
-        progress.quarantine(state.next_session())
+        progress.fence(state.next_session())
         out.report("node_reverted", detail, node_id, warning=True)
 
 
@@ -578,10 +578,10 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
         if not (progress.is_armed(now) or state.config.allow_log_reversion):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
-    is_newly_fenced = progress.mode is not Mode.REVERTED
+    is_newly_fenced = progress.mode is not Mode.FENCED
     is_only_replaced = is_newly_fenced or progress.is_only_replaced
-    # `quarantine` clears the flag, so the flag is set afterwards.
-    progress.quarantine(state.next_session())
+    # `fence` clears the flag, so the flag is set afterwards.
+    progress.fence(state.next_session())
     progress.is_only_replaced = is_only_replaced
 
 
@@ -599,7 +599,7 @@ def on_peer_rolled_back(state: RaftState, event: PeerRolledBack, now: Millis, ou
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
     progress.rolled_back = event.why
-    progress.quarantine(state.next_session())
+    progress.fence(state.next_session())
 
 
 def restart(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
@@ -617,7 +617,7 @@ def restart(state: RaftState, leader: LeaderState, progress: Progress, now: Mill
 
 def void_session(state: RaftState, progress: Progress) -> None:
     """Begin a new session: answers to earlier requests no longer count, and none is in flight."""
-    if progress.mode is Mode.SNAPSHOT or progress.mode is Mode.REVERTED:
+    if progress.mode is Mode.SNAPSHOT or progress.mode is Mode.FENCED:
         progress.session = state.next_session()
         progress.snapshot_sent_at = None
     else:
@@ -656,7 +656,7 @@ def quorum_silence(leader: LeaderState, now: Millis) -> Millis:
 
 
 def _heard_at(target: Progress) -> Millis:
-    return NEVER if target.heard_at is None or target.mode is Mode.REVERTED else target.heard_at
+    return NEVER if target.heard_at is None or target.mode is Mode.FENCED else target.heard_at
 
 
 def has_quorum_contact(state: RaftState, leader: LeaderState, now: Millis) -> bool:

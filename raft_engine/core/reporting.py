@@ -21,7 +21,7 @@ _STATES = {
     Mode.PROBE: ReplicationState.PROBE,
     Mode.REPLICATE: ReplicationState.REPLICATE,
     Mode.SNAPSHOT: ReplicationState.SNAPSHOT,
-    Mode.REVERTED: ReplicationState.REVERTED,
+    Mode.FENCED: ReplicationState.FENCED,
 }
 
 
@@ -83,8 +83,8 @@ def _replication(state: RaftState, leader: LeaderState, now: Millis) -> dict[Nod
 
 
 def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMetrics:
-    # A target that has lost entries is reported as reverted even while it is disconnected.
-    is_unreachable = not progress.connected and progress.mode is not Mode.REVERTED
+    # A target that has lost entries is reported as fenced even while it is disconnected.
+    is_unreachable = not progress.connected and progress.mode is not Mode.FENCED
     revert_armed_ms: Millis | None = None
     if progress.is_armed(now) and progress.armed_until is not None:
         revert_armed_ms = progress.armed_until - now
@@ -121,7 +121,7 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
     if not has_quorum_contact(state, leader, now):
         detail = f"no quorum answered for {quorum_silence(leader, now):.0f} ms; writes are refused"
         alarms.append(Alarm("no_quorum", detail, Hint(run("", "raftctl status")), state.me.node_id))
-    alarms.extend(_reverted(state, progress) for progress in leader.progress.values() if progress.mode is Mode.REVERTED)
+    alarms.extend(_fenced(state, progress) for progress in leader.progress.values() if progress.mode is Mode.FENCED)
     return alarms
 
 
@@ -149,7 +149,7 @@ def _has_removed_itself(state: RaftState) -> bool:
     return state.known_leader in {None, me}
 
 
-def _reverted(state: RaftState, progress: Progress) -> Alarm:
+def _fenced(state: RaftState, progress: Progress) -> Alarm:
     """Return the alarm of a node that lost data, with the command that admits it again.
 
     A voter may have forgotten its vote too, so it must rejoin as a new incarnation. A learner has no
@@ -163,10 +163,10 @@ def _reverted(state: RaftState, progress: Progress) -> Alarm:
     else:
         empty_it = f"stop node {node_id}, move its data directory away, start it with an empty one"
         hint = Hint(empty_it, run("then", command, node_id))
-    return Alarm("node_reverted", f"{_how_reverted(progress)}; it is fenced and counts for no quorum", hint, node_id)
+    return Alarm("node_reverted", f"{_why_fenced(progress)}; it is fenced and counts for no quorum", hint, node_id)
 
 
-def _how_reverted(progress: Progress) -> str:
+def _why_fenced(progress: Progress) -> str:
     node_id = progress.peer.node_id
     if progress.replaced_by:
         return f"node {node_id} returned with an empty data directory (incarnation {progress.replaced_by[:8]})"

@@ -110,7 +110,7 @@ def _give(
     effective: dict[str, object] = {"to": node_id, "allow": True, "term": state.term, "ttl_ms": event.ttl_ms or None}
     out.report("revert_armed", f"node {node_id} may revert once", node_id)
 
-    if progress.mode is not Mode.REVERTED:
+    if progress.mode is not Mode.FENCED:
         _discard_acknowledgements(state, leader, progress, now, out)
         detail = f"node {node_id} may revert once"
         return TriggerOutcome(changed=not was_armed, observed=True, detail=detail, effective=effective)

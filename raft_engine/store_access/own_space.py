@@ -210,7 +210,7 @@ def is_answering(target: ReplicationMetrics) -> bool:
 
 def is_connected(target: ReplicationMetrics) -> bool:
     """Return whether the leader can send entries to a member."""
-    return target.state not in {ReplicationState.UNREACHABLE, ReplicationState.REVERTED}
+    return target.state not in {ReplicationState.UNREACHABLE, ReplicationState.FENCED}
 
 
 def unneeded_upto(metrics: RaftMetrics, reserved_at: int) -> int:

@@ -34,7 +34,7 @@ class ReplicationState(enum.StrEnum):
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
     UNREACHABLE = "unreachable"
-    REVERTED = "reverted"
+    FENCED = "reverted"
 
 
 class ReplicationMetrics(msgspec.Struct, frozen=True):

@@ -403,7 +403,7 @@ def _replication_problems(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.INFO, evidence, Command("watch", node=node), node=node)
         elif _is_new_incarnation(facts, node):
             continue  # `_incarnation` reports the cause of its lost entries and of its lag
-        elif target.state == Flow.REVERTED:
+        elif target.state == Flow.FENCED:
             evidence = "lost entries that it had acknowledged"
             yield Diagnosis(Severity.BAD, evidence, for_older_copy(facts.now, node), node=node)
         elif target.lag > LAG_MAX and node not in stalled:

@@ -198,7 +198,7 @@ def _reverts_reported_by_leader(observed: Observation, target: int, excused: Col
     for node_id, replication in observed.targets.items():
         if node_id != target and replication.revert_armed:
             problems.append(f"node {node_id} is allowed to rejoin with less data")
-        if node_id not in excused and replication.state == Flow.REVERTED:
+        if node_id not in excused and replication.state == Flow.FENCED:
             problems.append(f"node {node_id} has lost entries")
     return problems
 

@@ -94,7 +94,7 @@ def lacks_acknowledged_entries(observed: Observation, status: NodeStatus) -> boo
 
 def _leader_saw_revert(observed: Observation, node: int) -> bool:
     """Return whether the leader has seen a node's log lose entries that the node had acknowledged."""
-    return observed.flow(node) == Flow.REVERTED
+    return observed.flow(node) == Flow.FENCED
 
 
 def must_retire(observed: Observation, status: NodeStatus) -> bool:

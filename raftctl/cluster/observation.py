@@ -497,7 +497,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def _absence_of_follower(self, node_id: int, status: NodeStatus) -> Absence | None:
         flow = self.flow(node_id)
-        if status.takes_no_part or flow == Flow.REVERTED:
+        if status.takes_no_part or flow == Flow.FENCED:
             return Absence.FENCED
         if flow == Flow.UNREACHABLE:
             return Absence.UNREACHED

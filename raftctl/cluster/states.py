@@ -31,4 +31,4 @@ class Flow(enum.StrEnum):
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
     UNREACHABLE = "unreachable"
-    REVERTED = "reverted"
+    FENCED = "reverted"

@@ -121,7 +121,7 @@ def _observe(session: Session, node: int, start_driver: str) -> Observation:
     session.check_name(observed.cluster or session.settings.context_name or "")
     if observed.status(node) is not None or session.deadline.is_over:
         return observed
-    is_fenced = observed.flow(node) == Flow.REVERTED
+    is_fenced = observed.flow(node) == Flow.FENCED
     if start_driver != _ENDPOINT_ONLY or is_fenced:
         return session.observe_with_leader(full_timeout_for=[node])
     return observed

@@ -79,8 +79,8 @@ def test_shipping_a_snapshot_goes_on_behind_it():
 
 def test_a_fenced_target_counts_for_nothing_and_gets_nothing():
     target = progress(mode=Mode.REPLICATE, matching=5, promised=5)
-    target.quarantine(2)
-    assert (Mode.REVERTED, 0, 5) == (target.mode, target.matching, target.promised)
+    target.fence(2)
+    assert (Mode.FENCED, 0, 5) == (target.mode, target.matching, target.promised)
     assert not target.counts
     assert not target.has_room(64)
 

@@ -266,7 +266,7 @@ def test_a_target_that_lacks_what_it_acknowledged_is_fenced():
     response = AppendResponse(MINE, session, True, 1, False, BEFORE_LOG, mine(2), BEFORE_LOG)
     commands = node.handle(MessageReceived(peer(3), response))
     assert ["node_reverted"] == reports(commands)
-    assert (Mode.REVERTED, 0, 2) == (node.target(3).mode, node.target(3).matching, node.state.committed)
+    assert (Mode.FENCED, 0, 2) == (node.target(3).mode, node.target(3).matching, node.state.committed)
 
 
 def test_a_fenced_target_counts_for_nothing_but_the_cluster_goes_on():
@@ -346,7 +346,7 @@ def test_another_incarnation_at_a_members_address_is_fenced_and_reported_once():
     seen = PeerReplaced(peer(3), Incarnation("f" * 32))
     assert ["node_reverted"] == reports(node.handle(seen))
     assert [] == reports(node.handle(seen))
-    assert (Mode.REVERTED, False) == (node.target(3).mode, node.target(3).connected)
+    assert (Mode.FENCED, False) == (node.target(3).mode, node.target(3).connected)
 
 
 def test_an_answer_shows_that_a_target_can_be_reached():

@@ -96,7 +96,7 @@ def test_taking_it_back():
     (outcome,) = outcomes(allow(node, yes=False))
     assert (True, False) == (outcome.changed, node.target(3).is_armed(node.now))
     node.lacks(3, prev=2, check=True)
-    assert Mode.REVERTED is node.target(3).mode
+    assert Mode.FENCED is node.target(3).mode
 
 
 def test_taking_back_what_was_not_given_is_no_change():
@@ -109,7 +109,7 @@ def test_it_ends_with_its_time():
     allow(node, ttl_ms=500)
     node.now += 500
     node.lacks(3, prev=2, check=True)
-    assert Mode.REVERTED is node.target(3).mode
+    assert Mode.FENCED is node.target(3).mode
 
 
 def test_within_its_time_it_holds():
@@ -138,7 +138,7 @@ def test_it_covers_one_loss_and_a_second_wipe_is_fenced():
     assert Mode.PROBE is node.target(3).mode
     node.accept(3, 2)
     node.lacks(3, prev=2, check=True)
-    assert (Mode.REVERTED, 0) == (node.target(3).mode, node.target(3).matching)
+    assert (Mode.FENCED, 0) == (node.target(3).mode, node.target(3).matching)
 
 
 # -- rule 2: what it voids -------------------------------------------------------------------------
@@ -232,7 +232,7 @@ def test_a_node_that_came_back_blank_is_admitted_with_its_new_incarnation():
     node.do(PeerReplaced(peer(3), incarnation))
     allow(node)
     assert {3: incarnation} == node.state.membership.learners
-    assert Mode.REVERTED is node.target(3).mode
+    assert Mode.FENCED is node.target(3).mode
 
 
 def test_a_blank_node_that_could_not_be_admitted_at_first_is_admitted_with_the_next_answer():
@@ -256,7 +256,7 @@ def rolled_back(node: Node) -> Node:
 def test_a_node_on_an_older_copy_is_fenced_whatever_it_holds():
     node = rolled_back(leader())
     (alarm,) = node.engine.metrics(node.now).alarms
-    assert (Mode.REVERTED, 0, "node_reverted") == (node.target(3).mode, node.target(3).matching, alarm.code)
+    assert (Mode.FENCED, 0, "node_reverted") == (node.target(3).mode, node.target(3).matching, alarm.code)
     assert ("older copy" in alarm.detail, "move its data directory away" in alarm.hint) == (True, True)
 
 
@@ -278,7 +278,7 @@ def test_what_it_had_acknowledged_does_not_count_for_a_commit():
 def test_permission_admits_the_blank_node_after_the_copy_and_not_the_copy():
     node = rolled_back(leader())
     (outcome,) = outcomes(allow(node))
-    assert (True, Mode.REVERTED) == (outcome.changed, node.target(3).mode)
+    assert (True, Mode.FENCED) == (outcome.changed, node.target(3).mode)
     assert mentions(outcome.detail, "older copy", "empty")
     blank = Incarnation("f" * 32)
     node.do(PeerReplaced(peer(3), blank))
@@ -288,7 +288,7 @@ def test_permission_admits_the_blank_node_after_the_copy_and_not_the_copy():
 def test_a_node_that_comes_back_on_its_own_disk_is_fenced_until_it_is_allowed():
     node = rolled_back(leader())
     node.do(PeerConnected(peer(3)))
-    assert Mode.REVERTED is node.target(3).mode
+    assert Mode.FENCED is node.target(3).mode
     allow(node)
     assert Mode.PROBE is node.target(3).mode
 
@@ -301,14 +301,14 @@ def test_a_node_that_returns_after_an_empty_start_counts_unless_it_lacks_entries
     assert (Mode.PROBE, 2) == (node.target(3).mode, node.target(3).promised)
     node.lacks(3, prev=2, check=True)
     node.do(PeerConnected(peer(3)))
-    assert Mode.REVERTED is node.target(3).mode
+    assert Mode.FENCED is node.target(3).mode
 
 
 def test_an_empty_start_does_not_lift_the_fence_of_an_older_copy():
     node = rolled_back(leader())
     node.do(PeerReplaced(peer(3), Incarnation("f" * 32)))
     node.do(PeerConnected(peer(3)))
-    assert Mode.REVERTED is node.target(3).mode
+    assert Mode.FENCED is node.target(3).mode
 
 
 def test_a_follower_fences_no_node():

@@ -23,7 +23,7 @@ OLDER_COPY: Json = {"alarms": [{"code": "older_copy"}]}
 RECOVERING: Json = {"recovering": {"until": log_id(100)}}
 STOPPED: Json = {"state": "shutdown"}
 
-REVERTED: Json = {"state": "reverted"}
+FENCED: Json = {"state": "reverted"}
 UNREACHABLE: Json = {"state": "unreachable"}
 
 

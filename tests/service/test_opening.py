@@ -43,7 +43,7 @@ async def test_a_directory_restored_from_an_older_copy_is_fenced_though_its_log_
     (trio.path / "copy").rename(trio.directory(other))
     await trio.start(other)
     seen = await leader.wait(DEADLINE_S).metrics(
-        lambda seen: _state(seen, other) is ReplicationState.REVERTED, "the copy being fenced"
+        lambda seen: _state(seen, other) is ReplicationState.FENCED, "the copy being fenced"
     )
     assert [("node_reverted", other)] == [(alarm.code, alarm.node) for alarm in seen.alarms]
     assert "older copy" in seen.alarms[0].detail
@@ -66,7 +66,7 @@ async def test_an_older_copy_is_fenced_also_when_all_were_restarted(trio: Trio):
     leader = await trio.leader()
     assert 3 != leader.node_id
     seen = await leader.wait(DEADLINE_S).metrics(
-        lambda seen: _state(seen, 3) is ReplicationState.REVERTED, "the copy being fenced"
+        lambda seen: _state(seen, 3) is ReplicationState.FENCED, "the copy being fenced"
     )
     assert [("node_reverted", 3)] == [(alarm.code, alarm.node) for alarm in seen.alarms]
 

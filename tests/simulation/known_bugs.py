@@ -509,7 +509,7 @@ MEMBERSHIP = (
         "lagging_learner_becomes_a_voter",
         "test tests/core/test_membership_change.py::test_a_learner_that_lags_too_much_cannot_become_a_voter",
         "core.membership_change",
-        '    if progress.mode is Mode.REVERTED or lag > state.config.replication_lag_threshold:\n        return f"is',
+        '    if progress.mode is Mode.FENCED or lag > state.config.replication_lag_threshold:\n        return f"is',
         '    if False:\n        return f"is',
         "writes stop until it has caught up",
     ),

@@ -170,7 +170,7 @@ def _cut_off(statuses: Iterable[_Status]) -> set[NodeId]:
     latest_term = max((status.term for status in leaders), default=0)
     cut_off: set[NodeId] = set()
     for leader in leaders:
-        cut_off |= _targets_in(ReplicationState.REVERTED, leader)  # the state of a node that is fenced
+        cut_off |= _targets_in(ReplicationState.FENCED, leader)
         if leader.term == latest_term:
             cut_off |= _targets_in(ReplicationState.UNREACHABLE, leader)
             cut_off.update(leader.stalled_members)

@@ -310,7 +310,7 @@ def _fenced_by(leader: SimNode) -> set[PeerId]:
     leadership = leader.leading
     if leadership is None:
         return set()
-    return {peer for peer, progress in leadership.progress.items() if progress.mode is Mode.REVERTED}
+    return {peer for peer, progress in leadership.progress.items() if progress.mode is Mode.FENCED}
 
 
 def _is_known(leader: SimNode, node: SimNode) -> bool:

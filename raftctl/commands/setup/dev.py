@@ -186,9 +186,9 @@ def _better_poll(previous: Observation, latest: Observation) -> Observation:
 def _check_no_data_lost(sandbox: Sandbox, observed: Observation) -> None:
     """Fail if waiting cannot help: a node's log has reverted, or too few nodes have their data to elect a leader."""
     if observed.leader is not None:
-        reverted = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
-        if reverted:
-            raise _data_lost(reverted, Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in reverted)))
+        fenced = [node for node, one in observed.targets.items() if one.state == Flow.FENCED and not one.revert_armed]
+        if fenced:
+            raise _data_lost(fenced, Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in fenced)))
         return
     emptied = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
     majority_has_data = 2 * len(emptied) < len(observed.membership.voters)

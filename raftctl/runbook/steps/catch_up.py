@@ -244,7 +244,7 @@ def _check_node(observed: Observation, target: int, incarnation: str) -> None:
 
 def _needs_new_permission(observed: Observation, target: int) -> bool:
     """Return whether the leader has fenced the node during its recovery. A later loss of data must not be excused."""
-    is_fenced = observed.flow(target) == Flow.REVERTED and not observed.is_revert_permitted(target)
+    is_fenced = observed.flow(target) == Flow.FENCED and not observed.is_revert_permitted(target)
     status = observed.status(target)
     return is_fenced and status is not None and status.recovering is not None
 

@@ -33,11 +33,11 @@ from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.polls import (
     BLANK,
     DAMAGED,
+    FENCED,
     MIB,
     NOBODY,
     OLDER_COPY,
     RECOVERING,
-    REVERTED,
     STOPPED,
     UNREACHABLE,
     cases,
@@ -187,9 +187,9 @@ def test_an_override_is_offered_only_if_a_voter_is_ill(silent, is_offered):
         "another recovers": (poll(own={2: RECOVERING}), "fail"),
         "a member after the target recovers": (poll(4, own={4: RECOVERING}), "fail"),
         "another is blank": (poll(own={2: BLANK}), "fail"),
-        "another has lost entries": (poll(replication={2: REVERTED}), "fail"),
+        "another has lost entries": (poll(replication={2: FENCED}), "fail"),
         "another may lose entries": (poll(replication={2: ARMED}), "fail"),
-        "only the target": (poll(own={3: RECOVERING}, replication={3: REVERTED | ARMED}), "ok"),
+        "only the target": (poll(own={3: RECOVERING}, replication={3: FENCED | ARMED}), "ok"),
         "a new learner awaits its snapshot": (poll(learners=1, own={4: {"birth": "blank"}}), "ok"),
         "a learner has lost its directory": (poll(learners=1, own={4: BLANK}), "fail"),
         "a blank node is no member": (poll(4, membership={"configs": [[1, 2, 3]]}, own={4: BLANK}), "ok"),
@@ -201,7 +201,7 @@ def test_no_other_member_may_lack_data(observed, verdict):
 
 @pytest.mark.parametrize(("other", "verdict"), [(BLANK, "ok"), (RECOVERING, "fail")])
 def test_other_blank_members_may_be_allowed_to_wait(other, verdict):
-    observed = poll(5, own={2: other}, replication={2: REVERTED})
+    observed = poll(5, own={2: other}, replication={2: FENCED})
     assert no_other_recovering(observed, 3, may_be_blank=True).verdict == verdict
 
 
@@ -641,7 +641,7 @@ def test_two_voters_are_told_of_a_recovery_only_for_a_lost_directory(own, advise
 
 
 def test_two_older_copies_do_not_wait_for_each_other():
-    observed = poll(5, own={2: OLDER_COPY, 3: OLDER_COPY}, replication={2: REVERTED, 3: REVERTED})
+    observed = poll(5, own={2: OLDER_COPY, 3: OLDER_COPY}, replication={2: FENCED, 3: FENCED})
     assert no_other_recovering(observed, 3, may_be_blank=True).verdict == "ok"
     assert no_other_recovering(observed, 4).verdict == "fail"
 
@@ -649,7 +649,7 @@ def test_two_older_copies_do_not_wait_for_each_other():
 def test_a_fenced_node_need_not_know_the_voters():
     outdated = {"membership": {"configs": [[1, 2, 3]], "log_id": log_id(0, 0)}}
     assert config_settled(poll(5, own={2: outdated}), 3).verdict == "fail"
-    assert config_settled(poll(5, own={2: outdated}, replication={2: REVERTED}), 3).verdict == "ok"
+    assert config_settled(poll(5, own={2: outdated}, replication={2: FENCED}), 3).verdict == "ok"
 
 
 @pytest.mark.parametrize(("own", "advised"), [({}, []), (BLANK, ["doctor"])])

@@ -17,10 +17,10 @@ from raftctl.checks.rejoin_rules import (
 from tests.messages import mentions
 from tests.raftctl.polls import (
     BLANK,
+    FENCED,
     NOBODY,
     OLDER_COPY,
     RECOVERING,
-    REVERTED,
     STOPPED,
     STRANGER,
     UNREACHABLE,
@@ -93,7 +93,7 @@ def test_a_dead_node_may_be_started_while_it_has_permission_to_rejoin(target):
         "unknown": (poll(2), "no member", READMIT),
         "its directory is gone": (poll(own={3: DIRECTORY_GONE}), "moved", READMIT),
         "an older copy": (poll(own={3: OLDER_COPY}), "lost", READMIT),
-        "it has lost entries": (poll(replication={3: REVERTED}), "lost", READMIT),
+        "it has lost entries": (poll(replication={3: FENCED}), "lost", READMIT),
         "an earlier incarnation": (poll(own={3: EARLIER_INCARNATION}), "lost", READMIT),
         "no member": (poll(membership=NO_MEMBER), "not a member", ADD),
         "blank and no member": (poll(membership=NO_MEMBER, own={3: BLANK}), "not a member", ADD),
@@ -141,7 +141,7 @@ def test_a_source_with_another_program_is_warned_of(changes, warned_of):
 
 
 def test_a_wiped_node_that_kept_its_vote_is_still_the_known_member():
-    found = identity(poll(own={3: RECOVERING}, replication={3: REVERTED}))
+    found = identity(poll(own={3: RECOVERING}, replication={3: FENCED}))
     assert (found.verdict, commands(found)) == ("ok", [])
 
 
@@ -251,7 +251,7 @@ def test_a_majority_of_the_new_voters_must_be_up(silent, verdict, words):
     {
         "blank": (poll(own={3: BLANK}), []),
         "another member is blank too": (poll(5, own={2: BLANK, 3: BLANK}), ["others-healthy"]),
-        "fenced and without a leader": (poll(own={3: {"leader": None}}, replication={3: REVERTED}), []),
+        "fenced and without a leader": (poll(own={3: {"leader": None}}, replication={3: FENCED}), []),
         "it leads": (poll(leader=3), ["blank-target"]),
     },
 )

@@ -12,7 +12,7 @@ from raftctl.cluster.observation import NO_TIME, NodeError
 from raftctl.runbook.apply.idle import IdleRestart, how_to_force, stops_no_voter
 from raftctl.runbook.framework import Step
 from tests.raftctl.fake_cluster import url
-from tests.raftctl.polls import NOBODY, REVERTED, STOPPED, UNREACHABLE, cases, poll
+from tests.raftctl.polls import FENCED, NOBODY, STOPPED, UNREACHABLE, cases, poll
 
 CUT_OFF = {"replication": {3: UNREACHABLE}}
 
@@ -28,7 +28,7 @@ def unpolled(observed):
         "the leader cannot reach it": (poll(**CUT_OFF), True),
         "no one can reach it": (poll(silent=[3], **CUT_OFF), True),
         "its engine is stopped": (poll(own={3: STOPPED}), True),
-        "it is fenced": (poll(replication={3: REVERTED}), True),
+        "it is fenced": (poll(replication={3: FENCED}), True),
         "it is no member": (poll(2), True),
         "a second of five is down": (poll(5, silent=[4], **CUT_OFF), True),
         "it works": (poll(), False),
