@@ -579,7 +579,7 @@ def test_a_target_with_just_enough_space_gets_no_advice():
     assert not enough_space(lacking(0), 3).hint.steps
 
 
-FENCED = poll(own={3: RECOVERING | OLDER_COPY})
+WITH_OLDER_COPY = poll(own={3: RECOVERING | OLDER_COPY})
 
 
 @cases(
@@ -591,8 +591,8 @@ FENCED = poll(own={3: RECOVERING | OLDER_COPY})
         "a recovery": (poll(own={3: RECOVERING}), False, "fail", ["health --wait"]),
         "a recovery that can end": (poll(own={3: RECOVERING}), True, "fail", ["health --wait"]),
         "an engine that cannot start": (poll(own={3: RECOVERING | {"alarms": [{"code": "cannot_start"}]}}), False, "ok", []),
-        "an older copy that stays": (FENCED, False, "fail", ["rejoin-node 3"]),
-        "an older copy that is set aside": (FENCED, True, "ok", []),
+        "an older copy that stays": (WITH_OLDER_COPY, False, "fail", ["rejoin-node 3"]),
+        "an older copy that is set aside": (WITH_OLDER_COPY, True, "ok", []),
     },
 )
 def test_signs_of_another_run_are_refused(observed, retires, verdict, advised):
