@@ -451,7 +451,7 @@ def _expiry(facts: DoctorInput) -> Iterator[Diagnosis]:
     if any(status.coordinates for status in facts.now.of_members):
         fix = _to_finish_upgrade(facts)
     else:  # after a downgrade, there is no upgrade to finish
-        fix = Advice("upgrade every node to 0.7.0 or later", "or delete those keys: docs/earlier-versions.md#downgrades")
+        fix = Advice("upgrade every node to 0.7.0 or later", "or delete those keys: docs/upgrade.md#older-releases")
     yield Diagnosis(Severity.WARN, evidence, fix)
 
 

@@ -111,7 +111,7 @@ def test_timers_a_renewal_an_upgrade_and_the_way_back(page):
     page.follow("maintenance.md", "Upgrade the operating system")
     assert cluster[3].software.parents[1].name.endswith("-rebuilt")
     earlier = cluster[1].software
-    shutil.copytree(cluster.directory / "wheels", cluster.directory / "wheels-0.8.0")
+    shutil.copytree(cluster.directory / "wheels", cluster.directory / "wheels-0.9.0")
     write_wheels(cluster.directory / "wheels", first=": newer")
     page.follow("upgrade.md", "Upgrade node by node")
     assert cluster[1].software != earlier

@@ -20,25 +20,17 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")]
 PAGES += [*sorted((ROOT / "docs").rglob("*.md")), ROOT / "spec" / "README.md", ROOT / "benchmarks" / "README.md"]
 PAGES += [ROOT / "deploy" / "kubernetes" / "README.md"]
-MOVED = [ROOT / "docs" / name for name in ("formats.md", "operating.md")]
-"""Pages that only lead on from an address that a release prints."""
 RELEASED_ADDRESSES = [
-    *("cli.md", "clients.md", "etcd.md", "formats.md", "internals/formats.md", "observing.md", "operating.md"),
-    *("disaster.md#every-copy-is-damaged", "disaster.md#everything-is-gone", "disaster.md#two-clusters", "security.md"),
-    *("classes.md#retire-a-flag", "classes.md#roll-back", "embedding.md#comparing-states", "rejoin.md#the-source"),
+    *("cli.md", "clients.md", "etcd.md", "internals/formats.md", "observing.md", "security.md", "http-api.md"),
+    *("disaster.md#every-copy-is-damaged", "disaster.md#everything-is-gone", "disaster.md#two-clusters"),
+    *("embedding.md#comparing-states", "rejoin.md#the-source", "troubleshooting.md#a-full-store"),
     *("backups.md#restore-a-cluster", "classes.md#keep-a-cache", "kubernetes.md#replace-lost-secrets"),
     *("kubernetes.md#add-nodes", "kubernetes.md#remove-nodes", "kubernetes.md#rebuild-a-node", "kubernetes.md#back-up"),
-    *("kubernetes.md#restore-a-backup", "kubernetes.md#recover-from-a-lost-majority", "http-api.md"),
+    *("kubernetes.md#restore-a-backup", "kubernetes.md#recover-from-a-lost-majority"),
     *("kubernetes.md#change-settings-or-upgrade", "kubernetes.md#change-certificates-and-tokens"),
-    *(
-        "deploys.md#retire-a-flag",
-        "deploys.md#roll-back",
-        "earlier-versions.md#downgrades",
-        "troubleshooting.md#a-full-store",
-    ),
-    *("limits.md#expiring-keys", "limits.md#http-clients-of-a-node"),
+    *("deploys.md#retire-a-flag", "deploys.md#roll-back", "limits.md#expiring-keys", "limits.md#http-clients-of-a-node"),
 ]
-"""What the programs and alerts of 0.1.0 to 0.8.0 print. Never remove an address."""
+"""What the programs and alerts of the last release print. They still run during an upgrade, and after the way back."""
 SOURCES = [f"/{path.relative_to(ROOT)}" for path in tracked("*.py", "*.pyi")]
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 
@@ -82,16 +74,14 @@ def test_every_address_in_the_source_leads_somewhere():
     assert [(name, address) for name, address in named if not leads_somewhere(address)] == []
 
 
-def test_the_manual_has_the_commit_of_each_release():
-    assert (
-        dict(re.findall(r"^\| (\S+) \| `(\w+)` \|$", sections("earlier-versions.md")["Get a release"], re.MULTILINE))
-        == RELEASED
-    )
+def test_the_way_back_names_the_commit_of_the_last_release():
+    *_, commit = RELEASED.values()
+    assert f"`git checkout {commit}`" in sections("upgrade.md")["The way back"]
 
 
 def test_every_page_is_in_the_navigation():
     settings = (ROOT / "zensical.toml").read_text("utf-8")
-    pages = [str(page.relative_to(ROOT)) for page in PAGES if page not in MOVED]
+    pages = [str(page.relative_to(ROOT)) for page in PAGES]
     assert [page for page in pages if f'"{page}"' not in settings] == [], "add it to nav in zensical.toml"
 
 

@@ -295,7 +295,7 @@ def test_doctor_reports_expiring_keys_after_a_downgrade(cluster, raftctl, monkey
     assert ("expiry" in fixes) == has_ttl
     if has_ttl:
         assert "0.7.0 or later" in fixes["expiry"]
-        assert "earlier-versions.md#downgrades" in fixes["expiry"]
+        assert "upgrade.md#older-releases" in fixes["expiry"]
 
 
 @pytest.fixture
