@@ -16,14 +16,13 @@ from raft_engine.common.settings.deployment import SHIPPED
 from raft_engine.common.tls import why_exposed
 from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand, TypedCommand
 from raftctl.checks.advice import workable
-from raftctl.client.bare_hosts import urls_of_bare_hosts
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.context_members import addresses_in, context_with_credentials, follow_members
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
 from raftctl.client.interface import ClusterClient
-from raftctl.client.tls import certificates_due_for_renewal, servers_use_plaintext
+from raftctl.client.tls import certificates_due_for_renewal
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.node_hosts import parse_node
@@ -174,22 +173,12 @@ class Session:
     def client(self) -> ClusterClient:
         """The client of the cluster. In a dry run it sends GET requests only."""
         self._use_directory_if_no_cluster_is_named()
-        self._use_plaintext_if_nodes_do()
-        self._resolve_bare_hosts()
         identity = ClusterIdentity.from_settings(self.settings, self.output.note)
         return self._new_client(self.settings.endpoints, identity)
 
     @property
     def _has_client(self) -> bool:
         return "client" in self.__dict__  # `cached_property` stores the client there
-
-    def _resolve_bare_hosts(self) -> None:
-        """Replace each endpoint that is a bare host with its URLs."""
-        urls_by_bare_host = self.candidate_urls_of_bare_hosts()
-        endpoints: list[str] = []
-        for endpoint in self.settings.endpoints:
-            endpoints += urls_by_bare_host.get(endpoint, [endpoint])
-        self.settings.endpoints = tuple(endpoints)
 
     @property
     def engine(self) -> EngineClient:
@@ -202,11 +191,6 @@ class Session:
         if isinstance(self.client, EngineClient):
             raise CtlError("not_supported", "this command is for etcd clusters")
         return cast("EtcdClient", self.client)
-
-    def candidate_urls_of_bare_hosts(self) -> dict[str, list[str]]:
-        """Return the URLs to use for each endpoint that is a bare host."""
-        hosts = self.settings.bare_hosts
-        return urls_of_bare_hosts(hosts, self.tls_files, self.settings.poll_timeout_s) if hosts else {}
 
     def update_context(self) -> None:
         """Store the members' addresses in the context and the cluster's directory after a change of members.
@@ -282,22 +266,11 @@ class Session:
         uses_ssh_driver = context is not None and context.driver == "ssh"
         return not observed.is_etcd and (is_shipped or uses_ssh_driver)
 
-    def _use_plaintext_if_nodes_do(self) -> None:
-        settings = self.settings
-        if settings.engine is not Engine.ETCD and settings.may_mean_plaintext and servers_use_plaintext(settings.endpoints):
-            about_token = ", and no token is sent" if settings.token is not None else ""
-            self.output.warn(
-                f"the nodes do not use TLS, so raftctl uses http{about_token}",
-                "remove cacert, cert and key, or switch TLS on",
-            )
-            settings.use_plaintext()
-
     def aim_at(self, endpoints: Sequence[str], cluster_id: str) -> None:
         """Point `client` at a new cluster, even if the context is pinned to a different cluster.
 
         The context's token and certificates still apply.
         """
-        self._use_plaintext_if_nodes_do()
         self.client = self._new_client(endpoints, ClusterIdentity(named=cluster_id))
 
     def pin_context(self, observed: Observation) -> None:
@@ -329,8 +302,6 @@ class Session:
             tls: The TLS settings for a cluster other than the context's. The context's token must not be sent
                 to that cluster.
         """
-        if tls is None:
-            self._use_plaintext_if_nodes_do()
         return self._new_client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
 
     def engine_at(self, endpoints: Sequence[str]) -> EngineClient:

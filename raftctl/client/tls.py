@@ -1,8 +1,5 @@
 """TLS of requests: the CAs that raftctl trusts, its own certificate, and why a handshake failed.
 
-`RAFTCTL_CACERT`, `RAFTCTL_CERT` and `RAFTCTL_KEY` may be meant for another cluster. So `servers_use_plaintext`
-tells `Session` when to fall back to http.
-
 Source: docs/security.md (errors).
 """
 
@@ -21,8 +18,7 @@ from raft_engine.common.net.hosts import is_ip_address, is_loopback
 from raft_engine.common.tls import Credentials, Explanation, TlsFileError, client_context, explain, read_credentials
 from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.client.connections import Transport
-from raftctl.client.http_types import NO_TLS_FILES, Tls
-from raftctl.client.parallel import ParallelCalls
+from raftctl.client.http_types import Tls
 from raftctl.client.transport import Attempt, NoReplyError, NotSentError, cause_of, load_httpx
 from raftctl.cluster.pods import CREDENTIALS, pod_at
 from raftctl.config.endpoint_url import host_and_port
@@ -203,28 +199,6 @@ def _why_distrusted(url: str, files: Tls, context: ssl.SSLContext, within_s: flo
 def _fetch_certificate(url: str, files: Tls, context: ssl.SSLContext, within_s: float) -> bytes:
     load_httpx()
     return Transport().fetch_certificate(Attempt("GET", url, tls=context, timeout_s=within_s, is_direct=files.direct))
-
-
-def servers_use_plaintext(urls: Sequence[str]) -> bool:
-    """Whether the first of these servers that answers a handshake does so in plaintext."""
-
-    def is_plaintext(url: str) -> bool | None:
-        """Return None if the attempt fails for a reason other than TLS."""
-        try:
-            presented(url, NO_TLS_FILES, _PROBE_TIMEOUT_S)
-        except NotSentError as error:
-            cause = cause_of(error)
-            if not isinstance(cause, ssl.SSLError):
-                return None
-            return explain(cause, url).reason == "plaintext"
-        return False
-
-    probes = ParallelCalls(is_plaintext)
-    probes.add(urls)
-    for _url, answer in iter(probes.next, None):  # in the order of arrival
-        if answer is not None:
-            return answer
-    return False
 
 
 def presented(url: str, files: Tls, within_s: float) -> Certificate:

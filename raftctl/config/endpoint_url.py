@@ -68,7 +68,7 @@ def _hint_for_invalid(text: str) -> str:
     return "write http://HOST:PORT, and add the path if the service serves the API under one"
 
 
-def is_bare_host(text: str) -> bool:
+def _is_bare_host(text: str) -> bool:
     """Return whether a text has neither a scheme, nor a port, nor a path."""
     if any(mark in text for mark in "/@?#"):
         return False
@@ -82,7 +82,7 @@ def with_port(text: str) -> str:
     Raises:
         CtlError: `usage` if the text is not the host of one machine.
     """
-    return f"{machine_host(text, 'HOST')}:{MANAGEMENT_PORT}" if is_bare_host(text) else text
+    return f"{machine_host(text, 'HOST')}:{MANAGEMENT_PORT}" if _is_bare_host(text) else text
 
 
 def machine_host(text: str, where: str) -> str:

@@ -23,7 +23,7 @@ import msgspec
 from raftctl.advice import FILE, HOST, NAME, URL, Advice, Command, Placeholder
 from raftctl.config import etcdctl
 from raftctl.config.durations import parse_duration
-from raftctl.config.endpoint_url import endpoint_url, is_bare_host, with_port
+from raftctl.config.endpoint_url import endpoint_url, with_port
 from raftctl.config.environment import etcdctl_variable, is_on, unquoted, variable
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry, no_such_context, read_config
 from raftctl.config.known_clusters import last_reached
@@ -354,14 +354,6 @@ class Settings:
         except CtlError:
             return text  # `endpoint_url` says what is wrong
 
-    @functools.cached_property
-    def bare_hosts(self) -> dict[str, str]:
-        """The endpoints that were written without a scheme and a port, by URL: `{"http://n1:9101": "n1"}`."""
-        if self.engine is Engine.ETCD:
-            return {}
-        written = self._written_endpoints().texts
-        return {url: text for text, url in zip(written, self.endpoints_if_any, strict=False) if is_bare_host(text)}
-
     @property
     def endpoints_if_any(self) -> tuple[str, ...]:
         """The endpoints, or an empty tuple if none is chosen, for a command that also works without endpoints."""
@@ -417,28 +409,6 @@ class Settings:
     @property
     def _has_certificates_in_any_source(self) -> bool:
         return any(self._written(name) is not None for name in TLS_FILES)
-
-    @property
-    def may_mean_plaintext(self) -> bool:
-        """Whether the settings contradict each other: certificates force TLS, but every endpoint says `http://`."""
-        has_certificates_in_option = any(getattr(self.flags, name) for name in TLS_FILES)
-        if self.endpoints_are_of_context and has_certificates_in_option:
-            return False  # an option takes precedence over the context, so TLS is meant
-        written = self._written_endpoints().texts
-        if not written:
-            return False
-        are_all_http = all(url.lower().startswith("http://") for url in written)
-        return are_all_http and self.always_tls
-
-    def use_plaintext(self) -> None:
-        """Replace the cached settings, so that the endpoints are used without TLS, as they are written.
-
-        The session calls this if `may_mean_plaintext` holds and it finds that the nodes do not use TLS.
-        The token is dropped: if certificates are configured, the token is never sent without TLS.
-        """
-        self.endpoints = tuple(_with_scheme(url, "http") for url in self.endpoints)
-        self.always_tls = False
-        self.token = None
 
     # -- output ------------------------------------------------------------------------------------
 

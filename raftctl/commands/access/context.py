@@ -189,7 +189,7 @@ def _connection_of_options(session: Session) -> ContextEntry:
     """Return a context with the endpoints and credentials of the command line."""
     flags = session.flags
     return ContextEntry(
-        endpoints=_endpoints_to_store(session),
+        endpoints=session.settings.endpoints,
         token_file=absolute_file(flags.token_file, "--token-file"),
         cacert=absolute_file(flags.cacert, "--cacert"),
         cert=absolute_file(flags.cert, "--cert"),
@@ -269,32 +269,6 @@ def _explain_password(session: Session, name: str, settings: Settings) -> None:
     if settings.password_of_etcdctl is not None and any(map(etcdctl.connects_to, settings.endpoints)):
         steps = ["in this shell, the context uses etcdctl's password", f"elsewhere, {how_to_set}"]
     session.output.warn("a context stores no password", *steps)
-
-
-def _endpoints_to_store(session: Session) -> tuple[str, ...]:
-    """Return the URLs to store.
-
-    A bare host is an endpoint that was typed without scheme and port, such as `10.0.0.1`. Once its port is known, it is
-    stored as a full URL. If no node answers there yet, it stays bare, so that the port can be found later.
-    """
-    settings = session.settings
-    candidates_by_url = session.candidate_urls_of_bare_hosts()
-
-    needs_https = not settings.endpoints[0].startswith("http:")
-    stores_certificates = session.flags.cacert is not None or session.flags.cert is not None
-    # Later commands choose https for a bare host only if they have certificates. Otherwise the URL must say it.
-    needs_full_url = needs_https and not stores_certificates
-
-    stored = []
-    for url in settings.endpoints:
-        # A bare host has one candidate URL if its port is known, and otherwise one for each port that it may use.
-        first_candidate, *other_candidates = candidates_by_url.get(url, [url])
-        is_port_known = not other_candidates
-        if is_port_known or needs_full_url:
-            stored.append(first_candidate)
-        else:
-            stored.append(settings.bare_hosts[url])  # as it was typed
-    return tuple(stored)
 
 
 _DRIVER_HINTS: Final = {

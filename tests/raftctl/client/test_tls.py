@@ -171,20 +171,11 @@ def test_a_node_with_the_certificate_of_a_client(raftctl, authority, node):
     assert "serverAuth" in hint
 
 
-def test_an_http_endpoint_beside_an_authority_uses_tls_if_the_node_does(raftctl, authority, node):
-    with node.serving(authority.node(1), authority.file, ssl.CERT_NONE) as url:
-        assert (
-            []
-            == raftctl(f"-e {url.replace('https:', 'http:')} --cacert {authority.file} nodes -o json").document["warnings"]
-        )
-
-
-def test_an_http_endpoint_beside_an_authority_is_reached_without_the_token(raftctl, authority, node, monkeypatch):
-    monkeypatch.setenv("RAFTCTL_TOKEN", "s3cret")
+def test_an_http_endpoint_beside_an_authority_is_never_asked_without_tls(raftctl, authority, node):
     with node.serving(None, authority.file, ssl.CERT_NONE) as url:
-        ended = raftctl(f"-e {url.replace('https:', 'http:')} --cacert {authority.file} nodes")
-    assert "no token" in ended.err
-    assert {authorization for _, _, authorization in node.asked} == {None}
+        ended = raftctl(f"-e {url.replace('https:', 'http:')} --cacert {authority.file} nodes", code=4)
+    assert "does not use TLS" in ended.err
+    assert not node.asked
 
 
 def test_a_node_without_tls(raftctl, authority, node):

@@ -11,12 +11,11 @@ import pytest
 import respx
 
 from raftctl.config.file import read_config
-from tests.raftctl.fake_cluster import REFUSED, RespxCluster, problem, url
+from tests.raftctl.fake_cluster import RespxCluster, problem, url
 
 CLUSTER = RespxCluster
 CONFIRMED = "--yes --confirm demo"
 NODE = httpx.Response(401, json={"code": "unauthorized"})
-WEB_SITE = httpx.Response(404, text="<h1>Not Found</h1>")
 
 
 def endpoints(name="demo"):
@@ -24,41 +23,17 @@ def endpoints(name="demo"):
 
 
 @pytest.mark.parametrize(
-    ("at_80", "at_9101", "stored"),
-    [
-        (REFUSED, NODE, "http://db1:9101"),
-        (WEB_SITE, NODE, "http://db1:9101"),
-        (WEB_SITE, REFUSED, "http://db1:9101"),
-        (NODE, REFUSED, "http://db1"),
-        (NODE, NODE, "http://db1"),
-        (REFUSED, REFUSED, "db1"),
-        (httpx.Response(502), REFUSED, "db1"),
-    ],
+    ("typed", "stored"),
+    [("db1", "http://db1:9101"), ("db1 --cacert ca.crt", "https://db1:9101"), ("https://db1", "https://db1")],
 )
-def test_a_host_means_9101_unless_a_node_answers_on_port_80(raftctl, monkeypatch, at_80, at_9101, stored):
-    monkeypatch.setenv("RAFTCTL_TOKEN", "secret")
+def test_a_bare_host_means_port_9101(raftctl, typed, stored):
     with respx.mock() as router:
-        router.get("http://db1/v1/status").mock(side_effect=[at_80])
-        router.get("http://db1:9101/livez").mock(side_effect=[at_9101])
-        raftctl("context add new -e db1")
-        assert not any("authorization" in call.request.headers for call in router.calls)
+        raftctl(f"context add new -e {typed}")
+        assert not router.calls
     assert endpoints("new") == [stored]
 
 
-def test_a_silent_host_has_the_port_of_the_others(raftctl):
-    with respx.mock() as router:
-        router.get("http://db1:9101/livez").mock(NODE)
-        router.route().mock(side_effect=REFUSED)
-        raftctl("context add new -e db1,db2")
-    assert endpoints("new") == ["http://db1:9101", "http://db2:9101"]
-
-
 def test_a_bare_host_reaches_its_node(cluster, raftctl):
-    def refuse_port_80(request):
-        if request.url.port is None:
-            raise REFUSED
-
-    cluster.hooks.append(refuse_port_80)
     assert raftctl("status -e 127.0.0.1 -o json").data["reachable"] == 3
 
 
