@@ -11,10 +11,10 @@ import shutil
 from pathlib import Path
 
 import pytest
-from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.inspection import describe_state_machine
 
 from raft_engine.kv.commands import Applied
+from raft_engine.kv.disk.disk_store import DiskStore
+from raft_engine.kv.disk.inspection import describe_state_machine
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.service.state_machine import ServiceMachine

@@ -50,10 +50,8 @@ from raft_engine.kv.sqlite.connections import (
     require_checksums,
 )
 from raft_engine.kv.sqlite.read_ahead import BackwardReadAhead
-from raft_engine.kv.sqlite.tables import (  # noqa: F401 (released programs may import all of these from here)
-    FORMAT,
+from raft_engine.kv.sqlite.tables import (
     ROWS_PER_STATEMENT,
-    TABLES,
     UNCHECKED_FORMAT,
     Field,
     Meta,
@@ -61,16 +59,11 @@ from raft_engine.kv.sqlite.tables import (  # noqa: F401 (released programs may 
     checked_item,
     checked_remembered,
     create_tables,
-    insert,
-    item_crc,
     new_format,
     quoted,
     read_blocks,
     read_meta,
-    read_rows,
     require_cluster,
-    size_of,
-    tables_of,
     write_items,
     write_meta,
     write_remembered,

@@ -18,7 +18,7 @@ from raft_engine.kv.disk import layer_writer
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.disk.file_transfer import check_database
 from raft_engine.kv.disk.inspection import describe_state_machine
-from raft_engine.kv.sqlite import connections, database
+from raft_engine.kv.sqlite import connections, tables
 from tests.kv.database_files import PAGE_BYTES, alter, flip, without_checksums
 from tests.kv.entries import Log, digest
 from tests.polling import wait_until
@@ -287,7 +287,7 @@ def test_the_store_and_an_application_that_uses_apsw_leave_each_other_alone(tmp_
         store.restore(store.snapshot(), store.last_applied)
     DiskStore(tmp_path / "sm").close()
     assert check_database(tmp_path / "sm" / "state-2.db", store.last_applied, print) == expected
-    assert (store._writer.now.database.meta.format, apsw.vfs_names()[0]) == (database.FORMAT, "unix")
+    assert (store._writer.now.database.meta.format, apsw.vfs_names()[0]) == (tables.FORMAT, "unix")
     assert connections.base_vfs() != "unix"
 
 

@@ -16,8 +16,8 @@ from contextlib import closing
 from pathlib import Path
 
 import msgspec
-from raft_engine.kv.node_store import open_node_store
 
+from raft_engine.kv.disk.node_store import open_node_store
 from raft_engine.runtime.durable_points import Points
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.bootstrap import BootstrapState

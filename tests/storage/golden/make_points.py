@@ -16,9 +16,9 @@ from contextlib import closing
 from pathlib import Path
 
 import msgspec
-from raft_engine.kv.disk_store import DiskStore
 
 from raft_engine.kv.commands import encode_put
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.runtime.durable_points import Points
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.storage_cases.given import log_id, stored

@@ -14,9 +14,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
-from raft_engine.kv.disk_store import DiskStore
 
 from raft_engine.kv.commands import Condition, Delete, Put, encode_operations, encode_put
+from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_cases.given import membership, membership_entry, stored
