@@ -150,9 +150,11 @@ async def test_a_header_given_twice_is_400(endpoint, header):
     assert (status_of(reply), problem_of(reply)["code"]) == (400, "malformed")
 
 
-async def test_a_request_without_a_host_is_400(endpoint):
-    reply = await endpoint.send(b"GET /livez HTTP/1.1\r\n\r\n")
+@pytest.mark.parametrize("count", [0, 2])
+async def test_a_request_without_exactly_one_host_is_400(endpoint, count):
+    reply = await endpoint.send(b"GET /livez HTTP/1.1\r\n%b\r\n" % (b"Host: localhost\r\n" * count))
     assert (status_of(reply), problem_of(reply)["code"]) == (400, "malformed")
+    assert "host" in problem_of(reply)["detail"].lower()
 
 
 async def test_a_giant_body_is_refused_before_it_is_sent(endpoint):

@@ -157,7 +157,7 @@ class Connection(ParsingConnection):
 
     # -- fast path or parser -----------------------------------------------------------------------
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes) -> None:  # type: ignore[override, unused-ignore] # never a memoryview
         if self.is_refused:
             return
         if self._deferred is not None:

@@ -224,6 +224,7 @@ class ParsingConnection(HttpToolsProtocol):
                 self._abort_parsing(malformed("this server is not a proxy"))
             return  # `_feed` parses the request again, without the Upgrade
         self._normalize_target()
+        self._check_host_count()
         if self.parser.get_http_version() == "1.0" and any(name == b"transfer-encoding" for name, _ in self.headers):
             self._abort_parsing(malformed("HTTP/1.0 has no Transfer-Encoding"))  # RFC 9112 6.1
         self.scope[STATE_KEY] = RequestState(self.certificate, self.trust, self.presence)  # type: ignore[typeddict-unknown-key]
@@ -248,6 +249,14 @@ class ParsingConnection(HttpToolsProtocol):
         _user, _, host = authority.rpartition(b"@")
         self.headers[:] = [header for header in self.headers if header[0] != b"host"]
         self.headers.append((b"host", host))
+
+    def _check_host_count(self) -> None:
+        """Require one Host header (RFC 9112 3.2). uvicorn does so only from 0.59, and does not say what is wrong."""
+        count = sum(name == b"host" for name, _ in self.headers)
+        if count > 1:
+            self._abort_parsing(malformed("the header host is repeated"))
+        if count == 0 and self.parser.get_http_version() == "1.1":
+            self._abort_parsing(malformed("the request has no Host header"))
 
     def on_body(self, body: bytes) -> None:
         self._bytes_since_progress = 0
