@@ -12,11 +12,10 @@ from raftctl.actions import requests
 from raftctl.actions.action import Action, expectation, wait_s
 from raftctl.actions.triggers import foreseen, reachable_status, snapshot
 from raftctl.advice import Advice, Command
-from raftctl.checks.findings import Finding, warning
 from raftctl.checks.space_rules import space_after_purge
 from raftctl.checks.trigger_rules import purge_rules
 from raftctl.cluster.headway import Headway
-from raftctl.cluster.models import ActionReply, NodeSettings, NodeStatus, index_of
+from raftctl.cluster.models import ActionReply, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.output import second_try
 from raftctl.output.prompt import Tier
@@ -37,14 +36,12 @@ class Extent(msgspec.Struct, frozen=True, kw_only=True):
         purged: The last entry that is already deleted.
         covered: The last entry of the snapshot.
         coverable: The last entry of a snapshot that the node could take now.
-        automatic_upto: The last entry that an older node may purge by itself after the plan's snapshot.
     """
 
     typed_upto: int | None
     purged: int
     covered: int
     coverable: int
-    automatic_upto: int = 0
 
     @property
     def wanted_upto(self) -> int:
@@ -58,11 +55,6 @@ class Extent(msgspec.Struct, frozen=True, kw_only=True):
     def reachable_upto(self) -> int:
         """The last entry that the request for the purge can delete, or that is already deleted."""
         return max(self.purged, min(self.wanted_upto, self.covered))
-
-    @property
-    def deleted_upto(self) -> int:
-        """The last entry that may be gone afterwards."""
-        return max(self.reachable_upto, self.automatic_upto)
 
     @property
     def deletes_entries(self) -> bool:
@@ -110,17 +102,16 @@ def purge_log(
     extent = _extent(status, upto, wants_snapshot=snapshots)
     snapshot_action = None
     if _takes_snapshot(extent, is_requested=snapshots, may_offer=offers):
-        snapshot_action = snapshot(session, observed, node, keep_log=status.can_keep_log)
+        snapshot_action = snapshot(session, observed, node, keep_log=True)
         # The rest of the plan is made for the state after that snapshot.
         status = replace(status, snapshot=status.applied)
-        extent = replace(extent.after_snapshot, automatic_upto=_predict_automatic_purge(session, status))
+        extent = extent.after_snapshot
 
     behind = _left_behind(observed, status, extent)
     findings = purge_rules(
         observed, status, extent.wanted_upto, strict=strict, take_snapshot=_advise_snapshot(session, node, upto)
     )
-    findings += _warn_of_overrun(status, extent, behind)
-    findings += space_after_purge(observed, status, extent.deleted_upto, behind)
+    findings += space_after_purge(observed, status, extent.reachable_upto, behind)
     starts_engine = status.full_disk is not None
     if not extent.is_done and status.is_started and not starts_engine:
         findings += foreseen(session, observed, status)
@@ -187,22 +178,6 @@ def _has_space(status: NodeStatus) -> bool:
     return status.free_bytes is None or status.free_bytes >= _SNAPSHOT_SPACE_MIN_BYTES
 
 
-def _predict_automatic_purge(session: Session, status: NodeStatus) -> int:
-    """Return the last entry that a node may purge by itself after the snapshot in `status`.
-
-    The node keeps a number of entries, unless they exceed its limit in bytes. If that is uncertain, none count as kept.
-    """
-    if status.can_keep_log:
-        return 0
-    reply = session.engine.settings([status.node_id])[status.node_id]
-    settings = reply.settings if isinstance(reply, NodeSettings) else {}
-    kept_entries = settings.get("raft.max_in_snapshot_log_to_keep")
-    kept_bytes = settings.get("raft.max_in_snapshot_log_bytes_to_keep")
-    is_within_bytes = isinstance(kept_bytes, int) and status.log_bytes is not None and status.log_bytes <= kept_bytes
-    covered = index_of(status.snapshot)
-    return covered - kept_entries if isinstance(kept_entries, int) and is_within_bytes else covered
-
-
 def _takes_snapshot(extent: Extent, *, is_requested: bool, may_offer: bool) -> bool:
     """Return whether the plan begins with a snapshot."""
     if not extent.gains_by_snapshot:
@@ -219,7 +194,7 @@ def _left_behind(observed: Observation, status: NodeStatus, extent: Extent) -> l
     log_ends = {other: target.matching for other, target in (status.replication or {}).items()}
     if observed.leader is None and any(one.full_disk is not None for one in observed.statuses):  # this node may lead next
         log_ends = {one.node_id: one.last_log for one in observed.statuses if one.last_log is not None}
-    return [other for other, end in log_ends.items() if index_of(end) < extent.deleted_upto]
+    return [other for other, end in log_ends.items() if index_of(end) < extent.reachable_upto]
 
 
 def _serves(observed: Observation, status: NodeStatus, committed: int) -> bool:
@@ -250,25 +225,10 @@ def _advise_snapshot(session: Session, node: int, upto: int | None) -> Advice:
     return second_try.completed(session.typed, "to take a snapshot first", {"snapshot": True})
 
 
-def _warn_of_overrun(status: NodeStatus, extent: Extent, behind: Sequence[int]) -> list[Finding]:
-    """Warn if an older node purges beyond the request. Unlike the steps of a plan, a warning also reaches a script."""
-    if extent.deleted_upto == extent.reachable_upto:
-        return []
-    measured = (
-        f"node {status.node_id} runs {status.version}, which purges by itself after a snapshot, "
-        f"so entries up to {extent.deleted_upto} may be deleted, and more if clients write"
-    )
-    if behind:
-        measured += f"; {node_list(behind)} may then need a snapshot"
-    return [warning("ends-at-upto", measured, f"version 0.9.0 or later, to end at {extent.reachable_upto}")]
-
-
 def _describe_steps(node: int, extent: Extent, behind: Sequence[int]) -> list[str]:
     if extent.is_done:
         return [f"node {node}: already purged up to {extent.purged}; only spare files of the log are deleted"]
     steps = [f"node {node}: {_deletion(extent)}"]
-    if extent.deleted_upto > extent.reachable_upto:
-        steps.append(f"node {node}: its automatic purge may delete entries up to {extent.deleted_upto}")
     if behind:
         steps.append(f"{node_list(behind, 'still needs', 'still need')} these entries and will receive a snapshot instead")
     return steps

@@ -47,11 +47,7 @@ def decoded(reply: Reply, kind: type[T], where: str) -> T:
 
 
 def key_page(reply: Reply) -> models.KeyPage:
-    """Return a page of keys, whether it came packed or as JSON."""
-    if reply.headers.get("content-type") != _PACKED:
-        page = decoded(reply, models.ItemList, "the node")
-        rows = [(item.key_bytes, item.value_base64, item.revision) for item in page.items]
-        return models.KeyPage(rows, [row[0] for row in rows], len(rows), page.after)
+    """Return the page of keys in a packed reply."""
     try:
         return msgspec.msgpack.decode(reply.body, type=models.KeyPage)
     except msgspec.MsgspecError as error:
@@ -104,14 +100,15 @@ def _has_form_of_node_reply(reply: Reply, method: str, path: str) -> bool:
     """Return whether the reply has the form of a node's reply, although a proxy removed the headers."""
     if reply.headers.get("content-type") == _PACKED:
         return True
-    is_read_of_one_key = method == "GET" and not path.startswith("/v1/kv?")
-    if is_read_of_one_key:
+    if method == "GET":
+        if path.startswith("/v1/kv?"):  # a list is always packed
+            return False
         # The body is the value, which may be anything. But a node sends the key's revision as the ETag.
         is_html = reply.headers.get("content-type", "").startswith("text/html")
         has_revision = reply.headers.get("etag", "").strip('"').isdecimal()
         return has_revision and not is_html
     try:
-        msgspec.json.decode(reply.body, type=models.ItemList if method == "GET" else models.WriteReply)
+        msgspec.json.decode(reply.body, type=models.WriteReply)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return False
     return True

@@ -719,32 +719,6 @@ class Value(msgspec.Struct, frozen=True):
     revision: int
 
 
-class Item(msgspec.Struct, frozen=True):
-    """One item of a list. If the key is not UTF-8, `key_base64` has its bytes, and `key` is only an approximation."""
-
-    key: str
-    value_base64: bytes
-    revision: int = 0
-    key_base64: bytes | None = None
-
-    @property
-    def key_bytes(self) -> bytes:
-        return self.key.encode() if self.key_base64 is None else self.key_base64
-
-
-class ItemList(msgspec.Struct, frozen=True):
-    items: tuple[Item, ...] = ()
-    next: str | None = None
-    next_base64: bytes | None = None
-
-    @property
-    def after(self) -> bytes | None:
-        """The last key, after which the next page begins, or None if there is no next page."""
-        if self.next_base64 is not None:
-            return self.next_base64
-        return None if self.next is None else self.next.encode()
-
-
 class KeyChange(msgspec.Struct, frozen=True):
     """A `put` or a `delete` of a key. If `key_base64` is set, it has the key's bytes, and `key` does not count.
 
@@ -770,21 +744,21 @@ class ChangeList(msgspec.Struct, frozen=True):
 
 
 class ExpiringKey(msgspec.Struct, frozen=True, gc=False):
-    """A key of a page that has a ttl. A node before 0.8 does not tell how much of it is left."""
+    """A key of a page that has a ttl."""
 
     key: bytes
-    ttl_ms: int | None = None
-    ttl_left_ms: int | None = None
+    ttl_ms: int
+    ttl_left_ms: int
 
 
 class KeyPage(msgspec.Struct, frozen=True):
     """One page of a list. The page has `rows` (key, value, revision), `keys`, a `count` or the `usage`, as requested.
 
     `next` is the key after which to continue, or None if there are no more keys. The page reflects at
-    least the entries up to `applied`, which is 0 if the node does not report it.
+    least the entries up to `applied`.
 
-    The pages of `ExpiringKeys` also say which keys have a ttl (`expiring`), which may have one (`undecided`), and whether
-    the credential is `limited` to prefixes.
+    On request, a page of rows also says which keys have a ttl (`expiring`), and whether the credential is `limited` to
+    prefixes.
     """
 
     rows: list[tuple[bytes, bytes, int]] = []
@@ -793,16 +767,11 @@ class KeyPage(msgspec.Struct, frozen=True):
     next: bytes | None = None
     applied: int = 0
     expiring: list[ExpiringKey] | None = None
-    undecided: frozenset[bytes] = frozenset()
     limited: bool = False
-    usage: list[KeyGroup] | None = None
+    usage: list[KeyGroup] = []
 
     def ttls(self) -> dict[bytes, ExpiringKey]:
         return {one.key: one for one in self.expiring or ()}
-
-    def ttl_marks(self) -> dict[bytes, bool | None]:
-        """Return True for each key with a ttl, and None for each undecided key. Permanent keys are left out."""
-        return {**dict.fromkeys(self.undecided), **{one.key: True for one in self.expiring or ()}}
 
 
 class Deletion(msgspec.Struct, frozen=True, rename={"kept": "kept_base64", "next": "next_base64"}):

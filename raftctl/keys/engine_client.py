@@ -1,7 +1,7 @@
 """The commands' client of raft_engine, whose requests for keys are routed and retried like those of applications.
 
-Unlike an application, a command sends a write to the leader itself. Nodes before 0.6 forward no writes, and a node that
-forwards holds the write while there is no leader, which would delay every step of a repair.
+Unlike an application, a command sends a write to the leader itself. A node that forwards holds the write while there is
+no leader, which would delay every step of a repair.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from typing import TypeVar
 from urllib.parse import urlencode
 
 import msgspec
@@ -24,7 +24,7 @@ from raftctl.client.key_protocol import condition, decode_value, duration, escap
 from raftctl.client.replies import decoded, key_page, require_endpoint, require_success
 from raftctl.cluster.models import Deletion, KeyPage, Value, WriteReply
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError, ignoring
+from raftctl.errors import CtlError
 from raftctl.keys.calls import Caller, Request, add_time_limits
 from raftctl.keys.members import Members
 from raftctl.keys.retries import Call, Retries
@@ -32,8 +32,6 @@ from raftctl.keys.store import Store
 from raftctl.keys.threads import ThreadDriver, run
 
 T = TypeVar("T")
-
-_JSON_KEYS_MAX: Final = 1000
 
 
 @dataclass(repr=False, kw_only=True)
@@ -113,8 +111,6 @@ class EngineClient(HttpClusterClient):
             poll=self.observe,
             balancers=self._nodes.balancers,
         )
-        self._asks_for_packed = True
-        """Whether to ask for lists in the packed format. It becomes False when a node (0.2.0) refuses that format."""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         observed = super().observe(full_timeout_for=full_timeout_for)
@@ -206,20 +202,8 @@ class EngineClient(HttpClusterClient):
     def kv_list(
         self, prefix: bytes, call: Call, *, after: bytes | None, limit: int, consistency: str, content: str
     ) -> KeyPage:
-        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `count` or `usage`.
-
-        A node that does not know the content sends rows.
-        """
-        path = list_path(prefix, after, consistency)
-        if self._asks_for_packed:
-            with ignoring("unknown_parameter"):
-                if content == "usage":
-                    with ignoring("malformed"):  # a node before 0.8
-                        return key_page(self._read(f"{path}&limit={limit}&packed=usage", call))
-                    content = "rows"
-                return key_page(self._read(f"{path}&limit={limit}&packed={content}", call))
-            self._asks_for_packed = False
-        return key_page(self._read(f"{path}&limit={min(limit, _JSON_KEYS_MAX)}", call))
+        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `count` or `usage`."""
+        return key_page(self._read(f"{list_path(prefix, after, consistency)}&limit={limit}&packed={content}", call))
 
     def kv_list_with_expiry(
         self,
@@ -231,28 +215,33 @@ class EngineClient(HttpClusterClient):
         consistency: str,
         only: bool = False,
         timed: bool = False,
-    ) -> KeyPage | None:
-        """Return a page of rows with its field `expiring`, or None if the node is too old for that.
+    ) -> KeyPage:
+        """Return a page of rows with its field `expiring`.
 
         Args:
             only: Leave out the permanent keys.
             timed: Prefer the leader's page if a key expires. Each node counts a ttl from its own start at the earliest,
                 and the leader's count decides.
+
+        Raises:
+            CtlError: `not_supported` if the page does not say which keys expire.
         """
         path = f"{list_path(prefix, after, consistency)}&limit={limit}&packed=rows&expiry={'only' if only else 'true'}"
-        with ignoring("unknown_parameter"):
-            reply = self._read(path, call)
-            page = key_page(reply)
-            is_from_follower = reply.headers.get("x-raft-leader") != reply.headers.get("x-raft-node")
-            if timed and page.expiring and is_from_follower and consistency != "stale":
-                with suppress(CtlError):  # the leader may be older, or out of reach
-                    if (
-                        of_leader := key_page(self._read(path, Call(0.0, once=True, needs_leader=True)))
-                    ).expiring is not None:
-                        return of_leader
-            if page.expiring is not None:  # else a proxy has dropped the parameter
-                return page
-        return None
+        reply = self._read(path, call)
+        page = _page_with_expiry(reply)
+        is_from_follower = reply.headers.get("x-raft-leader") != reply.headers.get("x-raft-node")
+        if timed and page.expiring and is_from_follower and consistency != "stale":
+            with suppress(CtlError):  # the leader may be out of reach
+                return _page_with_expiry(self._read(path, Call(0.0, once=True, needs_leader=True)))
+        return page
+
+
+def _page_with_expiry(reply: Reply) -> KeyPage:
+    page = key_page(reply)
+    if page.expiring is None:
+        hint = "let the proxy in front of the node pass on the query parameter expiry"
+        raise CtlError("not_supported", "the reply does not say which keys have a ttl", hint=hint)
+    return page
 
 
 def _decode_write(reply: Reply, url: str) -> WriteReply:

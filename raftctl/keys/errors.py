@@ -33,7 +33,7 @@ _REFUSALS: Final[dict[str, type[Refused]]] = {
     "overloaded": Overloaded,
     "no_space": Refused,
 }
-_OF_OLDER_NODES: Final = frozenset({"unknown_parameter", "method_not_allowed", "not_found"})
+_UNKNOWN_REQUEST: Final = frozenset({"unknown_parameter", "method_not_allowed", "not_found"})
 
 
 def public(error: CtlError, *, is_read: bool = False) -> RaftError:
@@ -44,8 +44,8 @@ def public(error: CtlError, *, is_read: bool = False) -> RaftError:
         return _REFUSALS[error.code](Refusal(RefusalCode(error.code), error.message, hint=hint))
     if meaning.may_have_taken_effect and not is_read:
         return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, error.message, hint="read the key before you retry"))
-    if error.code in _OF_OLDER_NODES:
-        return ConfigError(f"{error.message}; the URL is not that of a management endpoint, or the node is older than 0.7.0")
+    if error.code in _UNKNOWN_REQUEST:
+        return ConfigError(f"{error.message}; the URL is not that of a management endpoint, or the node is too old")
     if is_other_server(error):
         return ConfigError(f"{error.message}; check the endpoints")
     if isinstance(error, DistrustError):

@@ -12,18 +12,11 @@ from raftctl.text import human_seconds
 TTL_COLUMNS: Final = (Column("TTL", right=True), Column("LEFT", right=True), Column("HOLDER"))
 
 
-def ttl_cells(ttl: ExpiringKey | None, value: bytes, *, is_undecided: bool) -> tuple[str, str, str]:
-    """Return the cells of `TTL_COLUMNS`. A question mark stands for what an earlier node does not tell."""
-    if ttl is None and not is_undecided:
-        return "-", "-", "-"
-    holder = str(holder_in(value) or "-")
+def ttl_cells(ttl: ExpiringKey | None, value: bytes) -> tuple[str, str, str]:
+    """Return the cells of `TTL_COLUMNS`."""
     if ttl is None:
-        return "?", "?", holder
-    return _time(ttl.ttl_ms), _time(ttl.ttl_left_ms), holder
-
-
-def _time(millis: int | None) -> str:
-    return "?" if millis is None else human_seconds(millis / 1000)
+        return "-", "-", "-"
+    return human_seconds(ttl.ttl_ms / 1000), human_seconds(ttl.ttl_left_ms / 1000), str(holder_in(value) or "-")
 
 
 def ttl_fields(ttl: ExpiringKey, value: bytes) -> dict[str, object]:

@@ -235,8 +235,7 @@ FAULTS = (
         3,
         "down with few kept entries: purge-log --upto",
         "the snapshot of a `purge-log` sets off an automatic purge, which the plan omits",
-        ("actions.purge", "keep_log=status.can_keep_log)", "keep_log=False)"),
-        ("actions.purge", "    if status.can_keep_log:\n", "    if True:\n"),
+        ("actions.purge", "keep_log=True)", "keep_log=False)"),
     ),
     fault(
         "pause_outlasts_the_wipe",

@@ -23,6 +23,7 @@ import httpx
 import msgspec
 import respx
 
+from raft_engine.common.key_groups import groups_of
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raft_engine.common.ttl_keys import expiring_revisions, record_of
 from raft_engine.management.protocol import schema
@@ -75,6 +76,10 @@ def problem(status: int, code: str, detail: str = "because", **more: Any) -> htt
         **more,
     }
     return httpx.Response(status, json=body, headers={"content-type": "application/problem+json"})
+
+
+def packed(page: Json) -> httpx.Response:
+    return httpx.Response(200, content=msgspec.msgpack.encode(page), headers={"content-type": "application/vnd.msgpack"})
 
 
 def node_of(request: httpx.Request) -> int:
@@ -442,27 +447,11 @@ class FakeCluster:
         key = unquote_to_bytes(request.url.raw_path.partition(b"?")[0].removeprefix(b"/v1/kv").removeprefix(b"/"))
         if not key and request.method == "POST":
             return self._write_all(json.loads(request.content)["ops"])
-        if not key and request.method == "DELETE":  # as a node before 0.4 answers
-            return problem(405, "method_not_allowed")
         if not key:
             query = {
                 name: value.encode("latin-1") for name, value in parse_qsl(request.url.query.decode(), encoding="latin-1")
             }
-            if "expiry" in query:
-                return self._page_with_expiry(query)
-            items = [
-                {
-                    "key": name.decode("utf-8", "replace"),
-                    "key_base64": base64.b64encode(name).decode(),
-                    "value_base64": base64.b64encode(value).decode(),
-                    "revision": revision,
-                }
-                for name, (value, revision) in sorted(self.keys.items())
-                if name.startswith(query.get("prefix", b"")) and name > query.get("after", b"")
-            ]
-            page = items[: int(request.url.params.get("limit", 1000))]
-            last = page[-1] if len(page) < len(items) else {}
-            return httpx.Response(200, json={"items": page, "next": last.get("key"), "next_base64": last.get("key_base64")})
+            return self._delete_prefix(query) if request.method == "DELETE" else packed(self._page(query))
         value, revision = self.keys.get(key, (b"", 0))
         if request.method == "GET":
             if not revision:
@@ -479,19 +468,41 @@ class FakeCluster:
             self.keys[key] = (request.content, 100 + len(self.requests))
         return httpx.Response(200, json={"log_id": log_id(101), "revision": 100 + len(self.requests)})
 
-    def _page_with_expiry(self, query: dict[str, bytes]) -> httpx.Response:
+    def _rows(self, query: dict[str, bytes]) -> list[tuple[bytes, bytes, int]]:
         stored = [(key, *item) for key, item in sorted(self.keys.items())]
-        rows = [row for row in stored if row[0].startswith(query.get("prefix", b"")) and row[0] > query.get("after", b"")]
+        return [row for row in stored if row[0].startswith(query.get("prefix", b"")) and row[0] > query.get("after", b"")]
+
+    def _page(self, query: dict[str, bytes]) -> Json:
+        rows = self._rows(query)
+        if query["packed"] == b"count":
+            return {"count": len(rows)}
         page = rows[: int(query["limit"])]
+        keys = [key for key, _, _ in page]
+        body: Json = {"next": keys[-1] if len(page) < len(rows) else None}
+        if query["packed"] == b"keys":
+            return body | {"keys": keys}
+        if query["packed"] == b"usage":
+            return body | {"usage": groups_of(query.get("prefix", b""), keys, [len(row[0] + row[1]) for row in page])}
+        if query["packed"] == b"revisions":
+            return body | {"rows": [(key, b"", revision) for key, _, revision in page]}
+        if "expiry" not in query:
+            return body | {"rows": page}
+        stored = self._rows({})
         revisions = dict(expiring_revisions(stored))
         records = filter(None, (record_of(key, value) for key, value, _ in stored))
         ttls = {one.key: {"key": one.key, "ttl_ms": one.ttl_ms, "ttl_left_ms": one.ttl_ms // 2} for one in records}
-        body = {
+        return body | {
             "rows": [row for row in page if query["expiry"] != b"only" or revisions.get(row[0]) == row[2]],
-            "next": page[-1][0] if len(page) < len(rows) else None,
             "expiring": [ttls[key] for key, _, revision in page if revisions.get(key) == revision],
         }
-        return httpx.Response(200, content=msgspec.msgpack.encode(body), headers={"content-type": "application/vnd.msgpack"})
+
+    def _delete_prefix(self, query: dict[str, bytes]) -> httpx.Response:
+        revisions = {key: revision for key, _, revision in self._rows(query) if not key.startswith(b"raftctl/")}
+        kept = [key for key, revision in revisions.items() if revision > int(query["upto_revision"])]
+        for key in revisions.keys() - kept:
+            del self.keys[key]
+        reply = schema.DeletionReply(len(revisions) - len(kept), kept, None)
+        return httpx.Response(200, json=msgspec.to_builtins(reply))
 
     def _write_all(self, operations: list[Json]) -> httpx.Response:
         named = [(base64.b64decode(operation["key_base64"]), operation) for operation in operations]

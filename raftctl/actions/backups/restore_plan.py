@@ -47,7 +47,7 @@ from raft_engine.common.ttl_keys import RECORD_PREFIX, expiring_revisions, recor
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backups.backup_file import BackupFile, Row
 from raftctl.actions.backups.backup_history import History
-from raftctl.actions.keys.expiring_keys import ExpiringKeys
+from raftctl.actions.keys.expiring_keys import pages_with_ttls
 from raftctl.actions.keys.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys
 from raftctl.actions.keys.ttl_effects import TtlEffect, TtlEffects
 from raftctl.advice import FILE, Advice, Command, Hint, see
@@ -195,25 +195,25 @@ class _Tally(msgspec.Struct):
         keys: The keys that differ, by their fate.
         not_in_backup: The keys that the request names, but the backup lacks.
         selected_count: How many keys of the backup the request selects.
-        ttl_marks: The selected keys that have a ttl in the cluster (True), or may have one (None).
+        ttl_keys: The selected keys that have a ttl in the cluster.
         equal: Those of them that have the backup's value.
         holders: The holder of each of them that is a lock.
-        with_ttl: What happens to the keys of `ttl_marks`.
+        with_ttl: What happens to the keys of `ttl_keys`.
     """
 
     keys: dict[Fate, Keys]
     not_in_backup: set[bytes]
     selected_count: int = 0
-    ttl_marks: dict[bytes, bool | None] = {}
+    ttl_keys: set[bytes] = set()
     equal: set[bytes] = set()
     holders: dict[bytes, LockHolder] = {}
     with_ttl: TtlEffects = msgspec.field(default_factory=TtlEffects)
 
     def note_ttls(self, page: KeyPage) -> None:
-        """Add a page of the cluster's keys to `ttl_marks` and `holders`."""
-        if marks := page.ttl_marks():
-            self.ttl_marks |= marks
-            self.holders |= {key: holder for key, value, _ in page.rows if key in marks and (holder := holder_in(value))}
+        """Add a page of the cluster's keys to `ttl_keys` and `holders`."""
+        if ttls := page.ttls():
+            self.ttl_keys.update(ttls)
+            self.holders |= {key: holder for key, value, _ in page.rows if key in ttls and (holder := holder_in(value))}
 
 
 class Planner:
@@ -267,10 +267,10 @@ class Planner:
                     expiring.update(expiring_revisions([row]))
 
         def note_equal(key: bytes) -> bool:
-            may_expire = key in tally.ttl_marks
-            if may_expire:
+            has_ttl = key in tally.ttl_keys
+            if has_ttl:
                 tally.equal.add(key)
-            return may_expire
+            return has_ttl
 
         for change in differences(read_and_count_backup(), self._present(tally), note_equal):
             self._decide(change, changes, tally)
@@ -282,19 +282,18 @@ class Planner:
         """Count a difference, and add it to `changes` if the request covers it."""
         key = change.key
         fate = fate_of(change, self._request, self._history, self._backup.about.last_log_id.index)
-        has_ttl = tally.ttl_marks.get(key, False)
-        if self._request.missing and change.value is not None:
-            tally.with_ttl.add(key, TtlEffect.LEFT, has_ttl)
+        if self._request.missing and change.value is not None and key in tally.ttl_keys:
+            tally.with_ttl.add(key, TtlEffect.LEFT)
         if fate is None:
             return
         if key not in tally.equal:
             tally.keys[fate].add(key)
             if fate in {Fate.ADDED, Fate.REPLACED, Fate.DELETED}:
                 changes.add(change)
-        elif fate is Fate.REPLACED and has_ttl:
+        elif fate is Fate.REPLACED:
             changes.add(change)
         else:
-            tally.with_ttl.add(key, TtlEffect.LEFT, has_ttl)
+            tally.with_ttl.add(key, TtlEffect.LEFT)
 
     def _withdraw_expiring(self, changes: Changes, tally: _Tally, expiring: Mapping[bytes, int]) -> None:
         """Take the writes of expiring keys out of the plan. The records are known only after many keys were read.
@@ -387,13 +386,12 @@ class Planner:
     def _present(self, tally: _Tally) -> Iterator[Row]:
         """Yield the chosen keys as the cluster has them now, in order. Note the ttl of each in `tally` first."""
         request = self._request
-        reader = ExpiringKeys(self._session, request.prefix)
         if not request.only:
-            for page in reader.pages(request.prefix):
+            for page in pages_with_ttls(self._session, request.prefix):
                 tally.note_ttls(page)
                 yield from (row for row in map(Row._make, page.rows) if request.selects(row.key))
         for key in filter(request.selects, sorted(request.only)):
-            page = next(reader.pages(key, limit=1))  # if the key exists, it is the first with this prefix
+            page = next(pages_with_ttls(self._session, key, limit=1))  # a key is the first with its prefix
             if page.rows and (row := Row._make(page.rows[0])).key == key:
                 tally.note_ttls(page)
                 yield row
@@ -401,14 +399,16 @@ class Planner:
 
 def _note_ttl_effects(changes: Changes, tally: _Tally) -> None:
     """Note which of the final changes affect a key with a ttl."""
-    if not tally.ttl_marks:
+    if not tally.ttl_keys:
         return
     for change in changes:
+        if change.key not in tally.ttl_keys:
+            continue
         if change.value is None:
             effect = TtlEffect.DELETED
         else:
             effect = TtlEffect.MADE_PERMANENT if change.key in tally.equal else TtlEffect.OVERWRITTEN
-        tally.with_ttl.add(change.key, effect, tally.ttl_marks.get(change.key, False), tally.holders.get(change.key))
+        tally.with_ttl.add(change.key, effect, tally.holders.get(change.key))
 
 
 def _in_words(effect: Effect) -> str:

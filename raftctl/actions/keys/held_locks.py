@@ -6,13 +6,10 @@ The reads for a warning never fail a write: their errors are not raised, and the
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from functools import partial
+from collections.abc import Mapping
 from typing import Final
 
-from raft_engine.common.ttl_keys import RECORD_PREFIX, expiring_revisions
-from raftctl.actions.keys.expiring_keys import with_ttl
-from raftctl.actions.keys.key_requests import PAGE_KEYS, new_call, pages, read_key
+from raftctl.actions.keys.expiring_keys import expiring_pages, with_ttl
 from raftctl.client.interface import find_key
 from raftctl.cluster.lock_holder import LockHolder, holder_in
 from raftctl.cluster.models import Value
@@ -76,34 +73,12 @@ def _time_for_read_s(session: Session) -> float:
 def check_prefix(session: Session, prefix: bytes, upto_revision: int) -> None:
     """Warn of the locks that have a prefix, and at most this revision."""
     holders: dict[bytes, LockHolder] = {}
-    session.deadline.restart()
     try:
-        for key, value, revision in _expiring_rows(session, prefix):
-            if revision <= upto_revision and (holder := holder_in(value)):
-                holders[key] = holder
+        for page in expiring_pages(session, prefix, timed=False):
+            for key, value, revision in page.rows:
+                if revision <= upto_revision and (holder := holder_in(value)):
+                    holders[key] = holder
     except CtlError as error:
         session.output.warn(f"not all keys could be checked for held locks: {error.message}")
     session.deadline.restart()
     warn_of_locks(session, holders)
-
-
-def _expiring_rows(session: Session, prefix: bytes) -> Iterator[tuple[bytes, bytes, int]]:
-    """Yield the keys with a ttl. Unlike `ExpiringKeys`, this fetches no other values from a node before 0.8."""
-    ask = partial(session.engine.kv_list_with_expiry, prefix, limit=PAGE_KEYS, consistency="linearizable", only=True)
-    after = None
-    while (page := ask(new_call(session), after=after)) is not None:
-        yield from page.rows
-        if page.next is None:
-            return
-        after = page.next
-        session.deadline.restart()
-    yield from _recorded_rows(session, prefix)
-
-
-def _recorded_rows(session: Session, prefix: bytes) -> Iterator[tuple[bytes, bytes, int]]:
-    """Yield the keys that the records of ttls name, with one read for each key."""
-    for page in pages(session, RECORD_PREFIX, "rows"):
-        for key, revision in dict(expiring_revisions(page.rows)).items():
-            found = read_key(session, key) if key.startswith(prefix) else None
-            if found is not None and found.revision == revision:
-                yield key, found.value, revision

@@ -15,7 +15,7 @@ from typing import IO, Final, NamedTuple
 import msgspec
 
 from raft_engine.common.texts.progress import ProgressBar
-from raftctl.actions.keys.key_requests import new_call, pages
+from raftctl.actions.keys.key_requests import new_call
 from raftctl.errors import CtlError
 from raftctl.session import Session
 from raftctl.text import counted, printable
@@ -36,8 +36,6 @@ _BATCH_BYTES_MAX: Final = 1024 * 1024 - 64 * 1024
 _PER_KEY_BYTES: Final = 160
 """The allowance for the JSON of a key's two operations, without the key and the value."""
 _BEFORE_ALL_KEYS: Final = b""
-_NO_SUCH_ROUTE: Final = frozenset({403, 404, 405})
-"""How an older node, or a proxy that admits only known routes, refuses to delete a prefix."""
 
 
 class Change(NamedTuple):
@@ -205,8 +203,7 @@ class KeyWriter:
         """Delete the keys with a prefix whose revision is at most `upto_revision`.
 
         The node deletes one part of the prefix for each request. Its reply names the keys that were too new, and the
-        key after which the next part begins. If the node does not support that request, the remaining keys are
-        listed, and deleted by name.
+        key after which the next part begins.
 
         Args:
             planned: The keys that the plan has listed. The listing must be at least as recent as `upto_revision`.
@@ -217,30 +214,20 @@ class KeyWriter:
         """
         planned_keys = _PlannedKeys(planned)
         with self._in_steps(planned, command, title="deleting", participle="deleted") as end_step:
-            rest_after = self._delete_in_parts(prefix, upto_revision, planned_keys, end_step)
-            if rest_after is not None:
-                self._delete_rest_by_key(prefix, rest_after, upto_revision, planned_keys, end_step)
+            self._delete_in_parts(prefix, upto_revision, planned_keys, end_step)
         if self._has_lost_reply:
             # The repeated request does not count the keys that the unanswered one has deleted. So count by the plan.
             self.deleted = planned.count - self.raced.count
 
     def _delete_in_parts(
         self, prefix: bytes, upto_revision: int, planned_keys: _PlannedKeys, end_step: Callable[[], None]
-    ) -> bytes | None:
-        """Have the node delete one part after another.
-
-        Returns:
-            None if all parts are deleted. If the node cannot delete a prefix, the key after which the rest begins.
-        """
+    ) -> None:
+        """Have the node delete one part after another."""
         after = _BEFORE_ALL_KEYS
         while True:
             call = new_call(self._session)
             try:
                 part = self._session.engine.kv_delete_prefix(prefix, call, after=after, upto_revision=upto_revision)
-            except CtlError as error:
-                if error.status in _NO_SUCH_ROUTE:
-                    return after
-                raise
             finally:
                 self._has_lost_reply |= call.may_be_written
             self._stop_naming_command()
@@ -248,7 +235,7 @@ class KeyWriter:
             self._count_kept(part.kept, planned_keys)
             end_step()
             if part.next is None:
-                return None
+                return
             after = part.next
 
     def _count_kept(self, kept: Iterable[bytes], planned_keys: _PlannedKeys) -> None:
@@ -262,20 +249,6 @@ class KeyWriter:
     def _stop_naming_command(self) -> None:
         """Send further requests without the command, so that only the first one enters the history of the cluster."""
         self._session.changes.command = ""
-
-    def _delete_rest_by_key(
-        self, prefix: bytes, after: bytes, upto_revision: int, planned_keys: _PlannedKeys, end_step: Callable[[], None]
-    ) -> None:
-        """Delete the keys that follow `after` in batches of named keys, for a node that cannot delete a prefix."""
-        for page in pages(self._session, prefix, "revisions", after=after):
-            rows = [(key, revision) for key, _, revision in page.rows if not key.startswith(OWN_PREFIX)]
-            deletions = (Change(key, None, revision) for key, revision in rows if revision <= upto_revision)
-            for batch in _batches(deletions):
-                self._write(batch)
-                end_step()
-            too_new = [key for key, revision in rows if revision > upto_revision]
-            self._count_kept(too_new, planned_keys)
-            end_step()
 
     @contextlib.contextmanager
     def _in_steps(self, planned: Changes, command: str, *, title: str, participle: str) -> Iterator[Callable[[], None]]:

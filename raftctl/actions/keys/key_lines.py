@@ -2,8 +2,8 @@
 
 A line has `key` or `key_base64`, and `value` or `value_base64`. Tabs before the closing brace mark the first
 and the last line of an export, so that a truncated export can be detected. The first line has one tab, the last
-line has two, and the only line of an export has three. To any JSON parser the tabs are white space, so programs
-and earlier versions of raftctl see only the keys.
+line has two, and the only line of an export has three. To any JSON parser the tabs are white space, so other
+programs see only the keys.
 
 A file is read to its end before any of it is used. SQLite sorts the lines in a temporary file, so the
 input may be a pipe, and may be larger than memory. The format is described in docs/internals/formats.md.

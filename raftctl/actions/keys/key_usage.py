@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Iterable, Iterator
 from operator import attrgetter
 
-from raft_engine.common.key_groups import KeyGroup, groups_of
+from raft_engine.common.key_groups import KeyGroup
 from raftctl.actions.keys.key_requests import allowed_prefixes, outermost, pages
 from raftctl.cluster.key_usage import KeyUsage, PrefixUsage
 from raftctl.errors import CtlError
@@ -35,18 +35,9 @@ def read_usage(session: Session, prefix: bytes = b"", consistency: str = "linear
 
 
 def _read_groups(session: Session, prefixes: Iterable[bytes], consistency: str) -> Iterator[KeyGroup]:
-    """Yield the groups of each page. An earlier node sends whole rows instead."""
-    has_noted = False
     for prefix in prefixes:
         for page in pages(session, prefix, "usage", consistency=consistency, ahead=True):
-            if page.usage is not None:
-                yield from page.usage
-                continue
-            if page.next is not None and not has_noted:
-                session.output.note("a node before 0.8 cannot count bytes, so the values are fetched")
-                has_noted = True
-            sizes = [len(key) + len(value) for key, value, _ in page.rows]
-            yield from groups_of(prefix, [key for key, _, _ in page.rows], sizes)
+            yield from page.usage
 
 
 def _summed(groups: Iterable[KeyGroup]) -> KeyUsage:

@@ -32,7 +32,7 @@ _WORDS_OF_CHANGE: Final = {
 
 
 class TtlEffects:
-    """The keys of a plan that have a ttl in the cluster, or may have one.
+    """The keys of a plan that have a ttl in the cluster.
 
     Such a key may be a held lock or a live registration, so the plan names every one that it changes.
 
@@ -44,51 +44,42 @@ class TtlEffects:
         self.holders: dict[bytes, LockHolder] = {}
         self._changed: dict[TtlEffect, dict[bytes, str]] = {effect: {} for effect in _WORDS_OF_CHANGE}
         self._left = Keys()
-        self._undecided_changed: dict[bytes, str] = {}
-        self._undecided_left = Keys()
 
-    def add(self, key: bytes, effect: TtlEffect, has_ttl: bool | None, holder: LockHolder | None = None) -> None:
-        """Note a key unless it is permanent. `has_ttl` is None if an earlier node leaves that open."""
-        if has_ttl is False:
-            return
+    def add(self, key: bytes, effect: TtlEffect, holder: LockHolder | None = None) -> None:
+        """Note what happens to a key that has a ttl."""
         if effect is TtlEffect.LEFT:
-            (self._left if has_ttl else self._undecided_left).add(key)
-        else:
-            names = self._changed[effect] if has_ttl else self._undecided_changed
-            names[key] = key.decode("utf-8", "backslashreplace")
-            if holder is not None:
-                self.holders[key] = holder
+            self._left.add(key)
+            return
+        self._changed[effect][key] = key.decode("utf-8", "backslashreplace")
+        if holder is not None:
+            self.holders[key] = holder
 
     @property
     def left_count(self) -> int:
-        return self._left.count + self._undecided_left.count
+        return self._left.count
 
     @property
     def lines(self) -> list[str]:
         """The lines for the plan and its result."""
         changed = {f"with a ttl {_WORDS_OF_CHANGE[effect]}": names for effect, names in self._changed.items()}
-        changed["with an unknown ttl changed"] = self._undecided_changed
         lines = [
             f"{counted(len(names), 'key')} {words} (check for locks and registrations): "
             + ", ".join(map(printable, names.values()))
             for words, names in changed.items()
             if names
         ]
-        left = {"with a ttl left to expire": self._left, "with an unknown ttl may still expire": self._undecided_left}
-        return lines + [keys.line(words) for words, keys in left.items() if keys.count]
+        if self._left.count:
+            lines.append(self._left.line("with a ttl left to expire"))
+        return lines
 
     def withdraw(self, key: bytes) -> None:
         """Forget a planned change that was skipped, so that the result does not report it."""
-        for names in (*self._changed.values(), self._undecided_changed):
+        for names in self._changed.values():
             names.pop(key, None)
 
     @property
     def json_fields(self) -> dict[str, object]:
         """The field `with_ttl`, which has a count and names for each effect."""
-        changed = {effect.value: names for effect, names in self._changed.items()} | {
-            "unknown_changed": self._undecided_changed
-        }
-        groups = {label: {"count": len(names), "names": list(names.values())} for label, names in changed.items()}
-        for label, keys in (("left", self._left), ("unknown_left", self._undecided_left)):
-            groups[label] = {"count": keys.count, "names": keys.names}
+        groups = {effect.value: {"count": len(names), "names": [*names.values()]} for effect, names in self._changed.items()}
+        groups[TtlEffect.LEFT.value] = {"count": self._left.count, "names": self._left.names}
         return {"with_ttl": groups}

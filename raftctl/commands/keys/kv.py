@@ -10,12 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-from msgspec.structs import replace
-
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
 from raftctl.actions.keys import held_locks
 from raftctl.actions.keys.coordination_support import requiring_coordination
-from raftctl.actions.keys.expiring_keys import ExpiringKeys, with_ttl
+from raftctl.actions.keys.expiring_keys import expiring_pages, pages_with_ttls, with_ttl
 from raftctl.actions.keys.key_changes import OWN_PREFIX
 from raftctl.actions.keys.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.keys.key_requests import count_keys, new_call, pages, read_key
@@ -43,7 +41,7 @@ _ON_TERMINAL = 1000
 _TRY_FOR_S = 10.0
 """The default time for retries, which is long enough for an election and a slow disk. --timeout changes it."""
 _FORMATS_WITH_TTLS = frozenset({OutputFormat.WIDE, OutputFormat.JSON})
-"""JSON Lines is not among them, because `kv import` of earlier releases refuses a line with unknown fields."""
+"""JSON Lines is not among them, because such a listing is kept as a copy of the keys, which `kv import` reads."""
 _LONGER = "with a longer --timeout, raftctl retries for longer"
 
 
@@ -176,7 +174,7 @@ def list_keys(
 
     With -o name, no values are read. A long list is read in pages, so it is not a snapshot of one
     moment. -o wide adds each ttl, and about how much of it is left. In JSON, a key with a ttl has
-    "expiring": true. The field is null if a node before 0.8 leaves that open.
+    "expiring": true.
     """
     _check_consistency(consistency)
     if count and limit is not None:
@@ -189,7 +187,7 @@ def list_keys(
 
 
 def _count_expiring(session: Session, prefix: bytes, consistency: str) -> int:
-    return sum(len(page.rows) for page in _read_expiring(session, prefix, None, consistency))
+    return sum(len(page.rows) for page in expiring_pages(session, prefix, None, consistency))
 
 
 def _show_keys(session: Session, prefix: str, limit: int | None, consistency: str, *, only_expiring: bool) -> None:
@@ -197,7 +195,7 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
     output_format = session.settings.output
     shows_ttls = only_expiring or output_format in _FORMATS_WITH_TTLS
     shows_values = not only_expiring or output_format is OutputFormat.WIDE
-    read = _read_expiring if only_expiring else _read_pages
+    read = expiring_pages if only_expiring else _read_pages
     is_complete = True  # only the last page can tell, so `show_pages` asks for this after it has printed all pages
 
     def pages_to_show() -> Iterator[Page]:
@@ -235,18 +233,10 @@ def _read_pages(session: Session, prefix: bytes, limit: int | None, consistency:
         content = "rows" if session.output.for_people else "keys"
         yield from pages(session, prefix, content, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True)
         return
-    reader = ExpiringKeys(session, prefix, consistency, timed=session.settings.output in _FORMATS_WITH_TTLS)
-    has_warned = False
-    for page in reader.pages(prefix, limit=limit, page_keys=page_keys, ahead=True):
-        is_hidden_by_proxy = reader.refusal is not None and not page.limited
-        if is_hidden_by_proxy and not has_warned:
-            session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are listed as permanent keys")
-            has_warned = True
-        yield replace(page, undecided=frozenset()) if is_hidden_by_proxy else page
-
-
-def _read_expiring(session: Session, prefix: bytes, limit: int | None, consistency: str) -> Iterator[KeyPage]:
-    return ExpiringKeys(session, prefix, consistency, timed=True).expiring_pages(prefix, limit=limit)
+    timed = session.settings.output in _FORMATS_WITH_TTLS
+    yield from pages_with_ttls(
+        session, prefix, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True, timed=timed
+    )
 
 
 def _table_page(page: KeyPage, *, shows_ttls: bool, shows_values: bool) -> Page:
@@ -257,7 +247,7 @@ def _table_page(page: KeyPage, *, shows_ttls: bool, shows_values: bool) -> Page:
     ]
     if shows_ttls:
         ttls = page.ttls()
-        cells = [ttl_cells(ttls.get(key), value, is_undecided=key in page.undecided) for key, value, _revision in rows]
+        cells = [ttl_cells(ttls.get(key), value) for key, value, _revision in rows]
         columns += zip(*cells, strict=True)
     if shows_values:
         columns.append(_escaped_texts([value for _key, value, _revision in rows]))
@@ -266,13 +256,12 @@ def _table_page(page: KeyPage, *, shows_ttls: bool, shows_values: bool) -> Page:
 
 def _json_page(page: KeyPage, *, shows_ttls: bool) -> Page:
     rows = page.rows
-    ttls = page.ttls() if shows_ttls else {}
-    marks = page.ttl_marks()
+    ttls = page.ttls()
     items = [item_data(*row) for row in rows]
     for (key, value, _revision), item in zip(rows, items, strict=True):
-        if key in marks or page.limited:  # programs with a limited credential rely on the field in every row
-            item["expiring"] = marks.get(key, False)
-        if key in ttls:
+        if key in ttls or page.limited:  # programs with a limited credential rely on the field in every row
+            item["expiring"] = key in ttls
+        if shows_ttls and key in ttls:
             item.update(ttl_fields(ttls[key], value))
     return Page(items)
 
@@ -286,8 +275,7 @@ def show_usage(
     """Show the number and size of keys by prefix.
 
     The largest prefix comes first. To look inside it, pass it as PREFIX. A size covers the keys and
-    their values, without the log and the overhead of the database. No values are fetched, except
-    from a node before 0.8.
+    their values, without the log and the overhead of the database. No values are fetched.
     """
     _check_consistency(consistency)
     found = read_usage(session, typed_bytes(prefix), consistency)

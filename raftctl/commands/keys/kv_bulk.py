@@ -20,14 +20,14 @@ from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backups.backup_file import opened
 from raftctl.actions.backups.backup_target import UnfinishedFile, check_part_file
 from raftctl.actions.keys import held_locks
-from raftctl.actions.keys.expiring_keys import ExpiringKeys
+from raftctl.actions.keys.expiring_keys import pages_with_ttls
 from raftctl.actions.keys.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.keys.key_lines import Completeness, ExportWriter, read_sorted
 from raftctl.actions.keys.key_requests import allowed_prefixes, count_keys, outermost, pages
 from raftctl.actions.keys.ttl_effects import TtlEffect, TtlEffects
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, KEY, Command
-from raftctl.checks.findings import Finding, enforce, finding, unknown, with_overrides
+from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.lock_holder import holder_in
 from raftctl.cluster.models import KeyPage, index_of
 from raftctl.cluster.observation import Observation
@@ -234,22 +234,13 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
     """Pass the lines of an export to `write`, until the last key or until nobody reads the output any more."""
     committed_before = _poll_commit_index(session)
     total = count_keys(session, prefix)
-    reader = ExpiringKeys(session, prefix)
-    undecided = Keys()
     expiring = Keys()
-    overridden = Keys()
     writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
         page_count = 0
-        for page in reader.pages(prefix, ahead=True):
+        for page in pages_with_ttls(session, prefix, ahead=True):
             page_count += 1
-            if page.limited and page.undecided:
-                _enforce_ttl_known(session)
-            undecided.add(*sorted(page.undecided))
-            skipped = {one.key for one in page.expiring or ()}
-            if page.limited and "ttl-known" in session.flags.override:  # such an export has every key, on any version
-                overridden.add(*sorted(skipped))
-                skipped.clear()
+            skipped = page.ttls()
             expiring.add(*sorted(skipped))
             writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX) and key not in skipped)
             bar.update(writer.count, max(total, writer.count), "keys")
@@ -257,27 +248,11 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
                 return _Exported(writer.count, expiring, is_consistent=None)
         writer.finish()
         bar.finish()
-    if reader.refusal is not None:
-        session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are exported as permanent keys")
-    elif undecided.count:
-        what = "exported as permanent (a node before 0.8 cannot rule out a ttl)"
-        session.output.warn(undecided.line(what), always=True)
-    if overridden.count:
-        what = "with a ttl exported as permanent"
-        session.output.warn(overridden.line(what), "to skip such keys, leave out --override ttl-known", always=True)
     # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
     is_consistent = page_count == 1 or (committed_before is not None and committed_before == _poll_commit_index(session))
     if not is_consistent:
         session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
     return _Exported(writer.count, expiring, is_consistent)
-
-
-def _enforce_ttl_known(session: Session) -> None:
-    """Refuse the export of a limited credential from an earlier node, unless the rule is overridden."""
-    why = "a node before 0.8 does not tell a credential that is limited to prefixes which keys expire"
-    hint = "use a credential for all keys; if no exported key has a ttl, add --override ttl-known"
-    rule = unknown("ttl-known", why, "access to raftctl/ttl/", hint=hint, overridable=True)
-    enforce(with_overrides([rule], session.flags.override), "export keys")
 
 
 def _poll_commit_index(session: Session) -> int | None:
@@ -417,15 +392,16 @@ def _compare_with_cluster(
         has_ttl = cluster_keys.has_ttl(key)
         is_equal = present_value == value
         if only_missing or (is_equal and not has_ttl):
-            if has_ttl is False:
+            if has_ttl:
+                keys.with_ttl.add(key, TtlEffect.LEFT)
+            else:
                 keys.kept.add(key)
-            keys.with_ttl.add(key, TtlEffect.LEFT, has_ttl)
             continue
         if not is_equal:
             keys.replaced.add(key)
-        if has_ttl is not False:
+        if has_ttl:
             effect = TtlEffect.MADE_PERMANENT if is_equal else TtlEffect.OVERWRITTEN
-            keys.with_ttl.add(key, effect, has_ttl, holder_in(present_value))
+            keys.with_ttl.add(key, effect, holder_in(present_value))
         changes.add(Change(key, value, revision))
     return keys
 
@@ -447,7 +423,7 @@ def _ttl_known(completeness: Completeness) -> Finding:
     if not completeness.unknown_ttl:
         return finding("ttl-known", True, 'no key has "expiring": null', required, overridable=True)
     why = f"the listing could not tell whether {counted(completeness.unknown_ttl, 'key')} had a ttl"
-    hint = "list the keys again, from nodes of 0.8 or later; to import them as permanent keys, add --override ttl-known"
+    hint = "list the keys again; to import them as permanent keys, add --override ttl-known"
     return unknown("ttl-known", why, required, hint=hint, overridable=True)
 
 
@@ -460,12 +436,11 @@ class _ClusterKeys:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._reader = ExpiringKeys(session)
         self._prefixes = [b""]
         self._prefix_of_page = b""
         self._page: KeyPage | None = None
         self._rows_of_page: dict[bytes, tuple[bytes, int]] = {}
-        self._ttl_marks: dict[bytes, bool | None] = {}
+        self._expiring_of_page: set[bytes] = set()
 
     def read(self, key: bytes) -> tuple[bytes, int] | None:
         """Return the value and the revision of a key, or None if the cluster does not have it."""
@@ -478,9 +453,9 @@ class _ClusterKeys:
         self._page = None
         return self._read_from_page(key)
 
-    def has_ttl(self, key: bytes) -> bool | None:
-        """Return whether the key that was read last has a ttl, or None if that is undecided."""
-        return self._ttl_marks.get(key, False)
+    def has_ttl(self, key: bytes) -> bool:
+        """Return whether the key that was read last has a ttl."""
+        return key in self._expiring_of_page
 
     def count(self) -> int:
         """Return the number of keys that the caller may read."""
@@ -492,9 +467,9 @@ class _ClusterKeys:
             # If no prefix fits, the key stands in for one, so that the node's refusal names it.
             self._prefix_of_page = next(filter(key.startswith, self._prefixes), key)
         while self._page is None or _ends_before(self._page, key):
-            self._page = _page_near(self._reader, self._prefix_of_page, key, previous=self._page)
+            self._page = _page_near(self._session, self._prefix_of_page, key, previous=self._page)
             self._rows_of_page = {name: (value, revision) for name, value, revision in self._page.rows}
-            self._ttl_marks = self._page.ttl_marks()
+            self._expiring_of_page = set(self._page.ttls())
         return self._rows_of_page.get(key)
 
 
@@ -504,13 +479,13 @@ def _ends_before(page: KeyPage, key: bytes) -> bool:
     return last_covered_key is not None and last_covered_key < key
 
 
-def _page_near(reader: ExpiringKeys, prefix: bytes, key: bytes, *, previous: KeyPage | None) -> KeyPage:
+def _page_near(session: Session, prefix: bytes, key: bytes, *, previous: KeyPage | None) -> KeyPage:
     """Read a page that begins shortly before `key`, but not before the end of the `previous` page."""
     # A page excludes the key `after`. To include `user/42`, ask for the keys after `user/4`, which sorts before it.
     after = key[:-1]
     if previous is not None and previous.next is not None:
         after = max(after, previous.next)
-    return next(reader.pages(prefix, after=after, page_keys=2000))
+    return next(pages_with_ttls(session, prefix, after=after, page_keys=2000))
 
 
 def _lines(keys_by_label: dict[str, Keys]) -> list[str]:

@@ -459,18 +459,6 @@ def test_only_a_snapshot_on_its_own_is_followed_by_the_automatic_purge():
 KEEPS_20 = NodeSettings({"raft.max_in_snapshot_log_to_keep": 20, "raft.max_in_snapshot_log_bytes_to_keep": 1000}, ())
 
 
-@pytest.mark.parametrize(
-    ("settings", "log_bytes", "deleted"),
-    [(KEEPS_20, 1000, 80), (KEEPS_20, 1001, 100), (KEEPS_20, None, 100), (SILENT, 0, 100)],
-)
-def test_an_older_node_is_assumed_to_purge_everything_unless_its_settings_keep_entries(settings, log_bytes, deleted):
-    mine = session()
-    mine.engine.settings.return_value = {1: settings}
-    observed = poll({1: {"version": "0.8.0", "log_bytes": log_bytes}})
-    action = purge_log(mine, observed, 1, 60, strict=False, snapshots=True)
-    assert f"automatic purge may delete entries up to {deleted}" in steps(action)
-
-
 @pytest.mark.parametrize(("matching", "is_named"), [(39, True), (40, False)])
 def test_a_purge_names_a_follower_that_still_needs_the_entries(matching, is_named):
     observed = poll(targets={3: {"matching": log_id(matching)}})

@@ -239,23 +239,12 @@ def test_a_strict_purge_beyond_the_snapshot_says_what_would_help(cluster, raftct
     assert [] == cluster.mutations
 
 
-SETTINGS = {"raft.max_in_snapshot_log_to_keep": 10, "raft.max_in_snapshot_log_bytes_to_keep": 1000}
-
-
-@pytest.mark.parametrize(
-    ("version", "log_bytes", "upto", "end"),
-    [("0.9.0", 1001, 60, 60), ("0.8.0", 1000, 60, 90), ("0.8.0", 1001, 60, 100), ("0.8.0", 1000, 95, 95)],
-)
-def test_a_purge_after_a_snapshot_ends_at_its_limit_or_warns_of_its_end(cluster, raftctl, version, log_bytes, upto, end):
-    cluster.nodes[1] |= {"version": version, "log_bytes": log_bytes}
-    cluster.settings[1] = {"settings": SETTINGS}
-    cluster.target(3)["matching"] = log_id(upto)
-    line = f"purge-log --upto {upto} --snapshot -o json"
-    explained = raftctl(f"explain {line}").data
-    warnings = raftctl(f"{line} --yes").document["warnings"]
-    assert [one["to"] for one in explained["data_to_send"]] == [3] * (end > upto)
-    assert [mentions(one, f"up to {end}", "node 3") for one in warnings] == [True] * (end > upto)
-    assert cluster.mutations[0][-1] == ({"keep_log": True} if version == "0.9.0" else {})
+def test_a_purge_after_a_snapshot_ends_at_its_limit(cluster, raftctl):
+    cluster.target(3)["matching"] = log_id(60)
+    line = "purge-log --upto 60 --snapshot -o json"
+    assert raftctl(f"explain {line}").data["data_to_send"] == []
+    assert raftctl(f"{line} --yes").document["warnings"] == []
+    assert cluster.mutations[0][-1] == {"keep_log": True}
 
 
 def test_a_skipped_node_is_advised_the_typed_line(cluster, raftctl):

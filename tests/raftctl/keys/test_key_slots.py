@@ -4,6 +4,7 @@ import asyncio
 import json
 
 import pytest
+from msgspec import msgpack
 
 from raftctl.client.http_types import Reply
 from raftctl.keys import AsyncKeys, Delete, ForwardToLeader, Keys
@@ -28,9 +29,9 @@ class Node:
             self.sent.append((attempt.method, path.removeprefix("/v1/kv/")))
             while path.endswith("/slow") and not self.is_open:
                 await driver.sleep(0.001)
-        items = [{"key": "k", "value_base64": "", "revision": 7}]
-        body = {"items": items, "next": None} if (attempt.method, path) == ("GET", "/v1/kv") else {"revision": 7}
-        return Reply(200, HEADERS, json.dumps(body).encode())
+        if (attempt.method, path) == ("GET", "/v1/kv"):
+            return Reply(200, HEADERS, msgpack.encode({"rows": [(b"k", b"", 7)]}))
+        return Reply(200, HEADERS, json.dumps({"revision": 7}).encode())
 
 
 @pytest.fixture

@@ -155,7 +155,7 @@ def test_nothing_goes_to_an_address_that_only_a_redirect_names(cluster, client):
     assert 8 not in {node for _, node, _, _ in cluster.requests}
 
 
-def test_a_command_asks_for_no_forwarding_which_older_nodes_refuse(cluster, raftctl):
+def test_a_command_asks_for_no_forwarding(cluster, raftctl):
     queries = []
     cluster.hooks.append(lambda request: queries.extend(request.url.params))
     raftctl("kv put k v")

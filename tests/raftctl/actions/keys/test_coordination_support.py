@@ -38,24 +38,9 @@ def test_etcd_is_refused(raftctl, cluster):
     assert refusal(engine=Engine.ETCD) == "kv put --ttl does not work on etcd"
 
 
-def test_one_older_node_is_refused_before_any_change(raftctl, cluster):
-    cluster.nodes[3]["version"] = "0.6.0"
-    assert "node 3 runs 0.6.0" in refusal()
-    assert cluster.mutations == []
-
-
-@pytest.mark.parametrize(
-    ("status", "code", "reason"),
-    [
-        (400, "unknown_parameter", "0.7.0"),
-        (404, "not_found", "0.7.0"),
-        (405, "method_not_allowed", "0.7.0"),
-        (501, "not_supported", "key-value store"),
-    ],
-)
-def test_a_node_that_lacks_the_request_is_refused(raftctl, cluster, status, code, reason):
-    cluster.answers("/v1/kv/k", *[problem(status, code)] * 3, method="PUT")
-    assert reason in refusal()
+def test_a_cluster_without_the_store_is_refused(raftctl, cluster):
+    cluster.answers("/v1/kv/k", *[problem(501, "not_supported")] * 3, method="PUT")
+    assert "key-value store" in refusal()
 
 
 def test_other_errors_stay_as_they_are(raftctl, cluster):

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import json
-import math
 
 import httpx
 import pytest
 from msgspec import msgpack
 
-from raft_engine.common.ttl_keys import FLAG_KEY, RECORD_PREFIX, TtlRecord, encode_record, record_key
+from raft_engine.common.ttl_keys import FLAG_KEY, TtlRecord, encode_record, record_key
 from raft_engine.storage.backup_format import LeftOut
-from raftctl.actions.keys import expiring_keys, key_changes, key_requests
+from raftctl.actions.keys import key_changes, key_requests
 from raftctl.actions.keys.key_lines import encode_line
-from raftctl.commands.observe import doctor
 from tests.raftctl.backups import backup_of
-from tests.raftctl.fake_cluster import node_of, problem, url
+from tests.raftctl.fake_cluster import REFUSED, node_of, url
 
 NEW = 5000
 """A revision after the start of a command."""
@@ -38,18 +36,6 @@ def keys(cluster, monkeypatch):
     return cluster.keys
 
 
-@pytest.fixture
-def earlier(cluster, monkeypatch):
-    """The nodes do not say which rows expire."""
-    monkeypatch.setattr(cluster, "_page_with_expiry", lambda _query: problem(400, "unknown_parameter"))
-
-
-@pytest.fixture(params=["present", "earlier"])
-def any_release(request):
-    if request.param == "earlier":
-        request.getfixturevalue("earlier")
-
-
 def exported(raftctl, prefix=""):
     return [json.loads(line)["key"] for line in raftctl(f"kv export {prefix}").out.splitlines()]
 
@@ -68,14 +54,7 @@ def test_put_refuses_an_impossible_ttl(cluster, raftctl, words):
     assert not cluster.keys
 
 
-@pytest.mark.parametrize("dry_run", ["", "--dry-run"])
-def test_put_refuses_a_ttl_beside_an_older_node(cluster, raftctl, dry_run):
-    cluster.nodes[3]["version"] = "0.6.0"
-    assert raftctl(f"kv put k v --ttl 5s {dry_run} -o json", code=5).error["code"] == "not_supported"
-    assert not cluster.keys
-
-
-def test_an_export_skips_and_counts_expiring_keys(keys, any_release, raftctl, tmp_path):
+def test_an_export_skips_and_counts_expiring_keys(keys, raftctl, tmp_path):
     assert exported(raftctl) == ["a/overwritten", "a/plain"]
     data = raftctl(f"kv export --to {tmp_path / 'file'} -o json").data
     assert (data["keys"], data["expiring"]) == (2, 2)
@@ -88,104 +67,29 @@ def test_a_page_is_one_read(cluster, keys, raftctl):
     assert (["expiring" in item for item in items], paths.count("/v1/kv")) == ([False, False], 1)
 
 
-def around_each_read(cluster, first, then):
-    """Change the keys before and after each read of the prefix `b`. Both functions get a new revision."""
-    answer = cluster._key_value
-
-    def write_and_answer(request):
-        if request.url.params.get("prefix") != "b" or "expiry" in request.url.params:
-            return answer(request)
-        revision = NEW + 2 * len(cluster.requests)
-        cluster.keys |= first(revision)
-        reply = answer(request)
-        cluster.keys = {key: item for key, item in (cluster.keys | then(revision + 1)).items() if item}
-        return reply
-
-    cluster._key_value = write_and_answer
-
-
-WRITES = {
-    "nothing": lambda _revision: {},
-    "put": lambda revision: {b"b": (b"v", revision)},
-    "put once": lambda _revision: {b"b": (b"v", NEW)},
-    "put with ttl": lambda revision: with_ttl(b"b", revision),
-    "remove": lambda _revision: {b"b": None, record_key(b"b"): None},
-}
-
-
-@pytest.mark.parametrize(
-    ("first", "then", "is_quick", "mark"),
-    [
-        ("put with ttl", "nothing", False, True),
-        ("put with ttl", "put with ttl", True, None),
-        ("put with ttl", "remove", False, None),
-        ("put once", "nothing", False, False),
-        ("put", "put", True, False),
-        ("put", "remove", True, False),
-        ("put", "remove", False, None),
-    ],
-)
-def test_no_row_of_an_earlier_node_is_dropped(cluster, earlier, raftctl, monkeypatch, first, then, is_quick, mark):
-    monkeypatch.setattr(expiring_keys, "TTL_MIN_S", math.inf if is_quick else 0)
-    around_each_read(cluster, WRITES[first], WRITES[then])
-    assert [item.get("expiring", False) for item in raftctl("kv list b -o json").data["items"]] == [mark]
-
-
-@pytest.mark.parametrize("option", ["", "--quiet", "-o jsonl"])
-def test_an_export_keeps_and_names_an_undecided_key(cluster, earlier, raftctl, monkeypatch, option):
-    monkeypatch.setattr(expiring_keys, "TTL_MIN_S", 0)
-    around_each_read(cluster, WRITES["put"], WRITES["remove"])
-    ran = raftctl(f"kv export b {option}")
-    assert (json.loads(ran.out)["key"], "ttl): b" in ran.err) == ("b", True)
-
-
 def test_a_needless_override_is_accepted(keys, raftctl, tmp_path):
     raftctl(f"kv export --to {tmp_path / 'file'} --override ttl-known")
     raftctl(f"kv import {tmp_path / 'file'} --override ttl-known")
 
 
-def test_with_the_override_a_limited_credential_exports_expiring_keys_too(cluster, keys, raftctl, monkeypatch):
-    answer = cluster._key_value
-
-    def as_limited(request):
-        reply = answer(request)
-        if "expiry" not in request.url.params:
-            return reply
-        page = msgpack.decode(reply.content) | {"limited": True}
-        return httpx.Response(200, content=msgpack.encode(page), headers={"content-type": reply.headers["content-type"]})
-
-    monkeypatch.setattr(cluster, "_key_value", as_limited)
-    assert exported(raftctl, "a/") == ["a/overwritten", "a/plain"]
-    assert exported(raftctl, "a/ --override ttl-known") == ["a/overwritten", "a/plain", "a/renewed"]
+def test_a_limited_credential_exports_no_expiring_key_even_with_the_override(cluster, keys, raftctl, monkeypatch):
+    page = cluster._page
+    monkeypatch.setattr(cluster, "_page", lambda query: page(query) | {"limited": True})
+    assert exported(raftctl, "a/ --override ttl-known") == ["a/overwritten", "a/plain"]
 
 
-@pytest.fixture
-def limited(cluster, earlier, monkeypatch):
-    """The credential may read only the keys below `a/`, on earlier nodes."""
-    answer = cluster._key_value
-
-    def refuse_records(request):
-        if request.url.params.get("prefix") == RECORD_PREFIX.decode():
-            return problem(403, "forbidden", measured={"prefixes_base64": ["YS8="]})
-        return answer(request)
-
-    monkeypatch.setattr(cluster, "_key_value", refuse_records)
+@pytest.mark.parametrize("line", ["kv export", "kv list -o jsonl", "kv list --expiring"])
+def test_a_proxy_that_drops_the_question_for_ttls_is_refused(cluster, keys, raftctl, monkeypatch, line):
+    page = cluster._page
+    monkeypatch.setattr(cluster, "_page", lambda query: page({name: query[name] for name in query.keys() - {"expiry"}}))
+    ran = raftctl(line, code=5)
+    assert "proxy" in ran.out + ran.err
+    assert "a/renewed" not in ran.out
 
 
-def test_an_export_with_a_limited_credential_needs_an_override(keys, limited, raftctl, tmp_path):
-    file = tmp_path / "file"
-    assert "ttl-known" in raftctl(f"kv export a/ --to {file}", code=None).err
-    assert not file.exists()
-    assert exported(raftctl, "a/ --override ttl-known") == ["a/overwritten", "a/plain", "a/renewed"]
-
-
-def test_a_limited_credential_still_lists_keys_as_json(keys, limited, raftctl):
-    assert [item["expiring"] for item in raftctl("kv list a/ -o json").data["items"]] == [None] * 3
-
-
-def test_an_import_of_a_limited_listing_needs_an_override(keys, limited, raftctl, tmp_path):
+def test_an_import_of_a_listing_with_unknown_ttls_needs_an_override(keys, raftctl, tmp_path):
     file = tmp_path / "listing"
-    file.write_text(raftctl("kv list a/ -o jsonl").out)
+    file.write_text(raftctl("kv list a/ -o jsonl").out.replace("true", "null"))
     keys.clear()
     assert "ttl-known" in raftctl(f"kv import {file} --yes", code=None).err
     assert not keys
@@ -234,7 +138,7 @@ def effects(data):
     return {effect: keys["names"] for effect, keys in data["with_ttl"].items() if keys["count"]}
 
 
-def test_an_equal_key_loses_its_ttl(copy_back, any_release, raftctl):
+def test_an_equal_key_loses_its_ttl(copy_back, raftctl):
     for option in ("--dry-run", "--yes"):
         data = raftctl(f"{copy_back} {option} -o json").data
         assert (data["written"], effects(data)) == (3, {"made_permanent": ["a/equal"], "overwritten": ["a/other"]})
@@ -249,11 +153,6 @@ def test_missing_leaves_and_counts_expiring_keys(copy_back, raftctl):
 
 def test_missing_names_an_expiring_key_once(copy_back, raftctl):
     assert raftctl(f"{copy_back} --missing --yes").out.count("a/other") == 1
-
-
-def test_a_plan_says_which_ttls_are_unknown(copy_back, limited, raftctl):
-    data = raftctl(f"{copy_back} --dry-run -o json").data
-    assert effects(data) == {"unknown_changed": ["a/other"], "unknown_left": ["a/equal", "a/plain"]}
 
 
 def test_a_lock_that_is_taken_after_the_plan_is_not_reported_as_changed(copy_back, cluster, raftctl, monkeypatch):
@@ -285,25 +184,12 @@ def test_restore_keys_skips_a_key_whose_record_was_damaged(cluster, raftctl, tmp
     assert cluster.keys.keys() == {b"b"}
 
 
-@pytest.mark.parametrize("has_ttl", [False, True])
-def test_doctor_reports_expiring_keys_after_a_downgrade(cluster, raftctl, monkeypatch, has_ttl):
-    monkeypatch.setattr(doctor, "_POLL_AGAIN_S", 0.0)
-    cluster.keys |= with_ttl(b"k", 3) if has_ttl else {}
-    for status in cluster.nodes.values():
-        status["version"] = "0.6.0"
-    fixes = {one["rule"]: one["fix"] for one in raftctl("doctor -o json", code=None).data["findings"]}
-    assert ("expiry" in fixes) == has_ttl
-    if has_ttl:
-        assert "0.7.0 or later" in fixes["expiry"]
-        assert "upgrade.md#older-releases" in fixes["expiry"]
-
-
 @pytest.fixture
 def lock(cluster, keys):
     cluster.keys[b"z"] = (b'{"holder":"ann@web1","pid":7,"id":"x"}', 3)
 
 
-def test_get_shows_the_ttl_and_the_holder(lock, any_release, raftctl):
+def test_get_shows_the_ttl_and_the_holder(lock, raftctl):
     data = raftctl("kv get z -o json").data
     assert (data["ttl_ms"], data["holder"]) == (5000, {"name": "ann@web1", "pid": 7})
     assert "ttl_ms" not in raftctl("kv get a/overwritten -o json").data
@@ -329,11 +215,6 @@ def test_a_wide_list_shows_the_ttls(keys, raftctl):
     assert table(raftctl("kv list a/ -o wide"))[2:] == ["a/plain 6 - - - v", "a/renewed 7 5.0 s 2.5 s - v"]
 
 
-def test_an_earlier_node_tells_all_but_the_time_left(lock, earlier, raftctl):
-    lines = ["KEY REVISION TTL LEFT HOLDER", "a/renewed 7 5.0 s ? -", "z 3 5.0 s ? ann@web1 (pid 7)"]
-    assert table(raftctl("kv list --expiring")) == lines
-
-
 @pytest.mark.parametrize(
     ("words", "lines"), [("", ["a/renewed", "z"]), ("--limit 1", ["a/renewed"]), ("--count", ["2"]), ("a/p", [])]
 )
@@ -341,26 +222,22 @@ def test_expiring_leaves_out_permanent_keys(keys, raftctl, words, lines):
     assert raftctl(f"kv list --expiring {words} -o name").out.split() == lines
 
 
-def test_expiring_is_refused_if_the_ttls_are_hidden(keys, limited, raftctl):
-    assert raftctl("kv list a/ --expiring", code=12).out == ""
-
-
 def test_an_import_skips_a_listing_of_locks(lock, raftctl, tmp_path):
     (tmp_path / "listing").write_text(raftctl("kv list --expiring -o jsonl").out)
     assert raftctl(f"kv import {tmp_path / 'listing'} -o json").data["written"] == 0
 
 
-def test_plain_json_lines_have_only_the_fields_that_0_7_imports(lock, raftctl):
+def test_plain_json_lines_have_no_times(lock, raftctl):
     item = json.loads(raftctl("kv list z -o jsonl").out)["data"]
     assert item.keys() == {"key", "value", "value_base64", "revision", "expiring"}
 
 
-@pytest.mark.parametrize(("is_leader_old", "left_ms"), [(False, 1), (True, 2)])
-def test_the_time_left_is_the_leaders_if_it_tells(cluster, keys, raftctl, is_leader_old, left_ms):
+@pytest.mark.parametrize(("is_leader_down", "left_ms"), [(False, 1), (True, 2)])
+def test_the_time_left_is_the_leaders_if_it_tells(cluster, keys, raftctl, is_leader_down, left_ms):
     def page_of_node(request):
         node = node_of(request)
-        if node == 1 and is_leader_old:
-            return problem(400, "unknown_parameter")
+        if node == 1 and is_leader_down:
+            raise REFUSED
         page = {"rows": [(b"z", b"v", 3)], "expiring": [{"key": b"z", "ttl_ms": 5000, "ttl_left_ms": node}]}
         headers = {"content-type": "application/vnd.msgpack", "x-raft-node": str(node), "x-raft-leader": "1"}
         return httpx.Response(200, content=msgpack.encode(page), headers=headers)

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from raft_engine.common.ttl_keys import TtlRecord, encode_record, record_key
-from raftctl.actions.keys import held_locks
+from raftctl.actions.keys import key_requests
 from raftctl.cluster.lock_holder import LockHolder
 from tests.messages import mentions
 from tests.raftctl.backups import backup_of
@@ -32,17 +32,11 @@ BREAKING = [
 def lock(cluster, tmp_path, monkeypatch):
     record = encode_record(TtlRecord(KEY, 15_000, 0))
     cluster.keys |= {KEY: HELD, record_key(KEY): (record, 5), b"jobs/a": (b"v", 3)}
-    monkeypatch.setattr(held_locks, "PAGE_KEYS", 1)
+    monkeypatch.setattr(key_requests, "PAGE_KEYS", 1)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "export").write_text('{"key": "jobs/mail", "value": "v"}\n')
     (tmp_path / "backup").write_bytes(backup_of({KEY: b"v"}))
     (tmp_path / "other").write_bytes(backup_of({b"jobs/a": b"v"}))
-
-
-@pytest.fixture(params=["present", "earlier"])
-def any_release(request, cluster, monkeypatch):
-    if request.param == "earlier":
-        monkeypatch.setattr(cluster, "_page_with_expiry", lambda _query: problem(400, "unknown_parameter"))
 
 
 def warns(text):
@@ -51,7 +45,7 @@ def warns(text):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("line", BREAKING)
-def test_the_holder_is_named_even_with_quiet(cluster, any_release, raftctl, line):
+def test_the_holder_is_named_even_with_quiet(cluster, raftctl, line):
     assert warns(raftctl(f"{line} --quiet", code=0).err)
     assert cluster.keys.get(KEY) != HELD
 
@@ -82,7 +76,7 @@ def test_a_permanent_copy_of_a_lock_is_not_held(cluster, raftctl, line):
         ("kv import export --missing --yes --confirm demo", 0),
     ],
 )
-def test_a_safe_command_draws_no_warning(any_release, raftctl, line, code):
+def test_a_safe_command_draws_no_warning(raftctl, line, code):
     assert "warning" not in raftctl(line, code=code).err
 
 
@@ -129,7 +123,7 @@ def test_the_write_keeps_all_its_time(cluster, raftctl, clock, line, read_s):
     assert warns(raftctl(f"{line} --timeout 1s", code=0).err) == (read_s < 1)
 
 
-def test_a_prefix_deletion_reads_no_permanent_value(cluster, any_release, raftctl):
+def test_a_prefix_deletion_reads_no_permanent_value(cluster, raftctl):
     urls = []
     cluster.hooks.append(lambda request: urls.append(request.url))
     assert warns(raftctl("kv delete --prefix jobs/ --yes --confirm demo").err)

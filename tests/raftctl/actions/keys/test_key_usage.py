@@ -46,11 +46,6 @@ def test_only_the_largest_prefixes_are_kept(keys, raftctl, monkeypatch):
     assert (rows(data), data["other"]) == ([("b/", 3, 250)], {"keys": 2, "size_bytes": 15})
 
 
-def test_an_earlier_node_gives_the_same_sums(cluster, keys, raftctl):
-    refuse(cluster, lambda query: query["packed"] == "usage", 400, "malformed")
-    assert rows(raftctl("kv usage -o json").data) == [("b/", 3, 250), ("a/", 1, 10)]
-
-
 def test_a_limited_credential_counts_its_own_prefixes_once(cluster, keys, raftctl):
     allowed = {"prefixes_base64": [base64.b64encode(one).decode() for one in (b"b/x/", b"b/")]}
     refuse(cluster, lambda query: not query["prefix"].startswith("b/"), 403, "forbidden", measured=allowed)

@@ -43,14 +43,6 @@ def before_the_first_write(cluster, changes):
     cluster.hooks.append(hook)
 
 
-def test_a_node_without_packed_lists_is_asked_for_json(cluster, keys, raftctl):
-    urls = []
-    cluster.hooks.append(lambda request: urls.append(str(request.url)))
-    cluster.answers("/v1/kv", problem(400, "unknown_parameter"), method="GET")
-    assert "3\n" == raftctl("kv list a/ --count").out
-    assert [True, False, False] == ["packed=count" in url for url in urls if "/v1/kv" in url]
-
-
 def test_a_prefix_is_deleted_only_with_the_name_of_the_cluster(keys, raftctl):
     raftctl("kv delete --prefix a/ --yes", code=2)
     assert "3 keys deleted: a/1, a/2, a/\\xff" in raftctl("kv delete --prefix a/ --dry-run").out
@@ -101,13 +93,6 @@ def test_an_interrupted_deletion_says_how_to_check_and_finish_it(cluster, keys, 
     cluster.answers("/v1/kv", interrupt, method="DELETE")
     shown = raftctl(f"kv delete --prefix a/ {CONFIRMED}", code=130).err
     assert ("kv list a/ --count" in shown, "repeat the command" in shown) == (True, True)
-
-
-def test_raftctl_deletes_the_rest_if_an_older_node_becomes_the_leader(cluster, keys, raftctl):
-    cluster.answers("/v1/kv", deletion(0, [b"a/1"], b"a/1"), method="DELETE")
-    data = raftctl(f"kv delete --prefix a/ {CONFIRMED} -o json", code=10).data
-    assert (2, ["a/1"]) == (data["deleted"], data["skipped"])
-    assert {b"a/1", b"b", b"raftctl/backup"} == keys.keys()
 
 
 def test_a_deletion_does_not_follow_a_cluster_that_was_restored_after_the_plan(cluster, keys, raftctl):
@@ -187,7 +172,7 @@ def test_an_export_says_whether_it_is_of_one_moment(cluster, keys, raftctl, tmp_
 
 def test_an_export_replaces_no_file_and_leaves_no_part_of_one(cluster, keys, raftctl, tmp_path):
     raftctl("kv export --to", str(raftctl.config), code=5)
-    cluster.answers("/v1/kv", *[cluster._key_value] * 4, problem(403, "forbidden"), method="GET")
+    cluster.answers("/v1/kv", *[cluster._key_value] * 2, problem(403, "forbidden"), method="GET")
     raftctl("kv export --to", str(tmp_path / "out.jsonl"), code=12)
     assert [] == list(tmp_path.glob("*out.jsonl*"))
 

@@ -12,7 +12,7 @@ import pytest
 from raftctl.actions.keys import key_requests
 from raftctl.output.render import Output
 from tests.messages import advised, mentions
-from tests.raftctl.fake_cluster import problem, url
+from tests.raftctl.fake_cluster import packed, problem, url
 
 
 def test_a_key_that_is_not_there_is_13(cluster, raftctl):
@@ -154,7 +154,7 @@ def test_a_proxy_that_drops_our_headers_is_no_other_server(cluster, raftctl):
     written = httpx.Response(200, json={"log_id": {"term": 2, "node_id": 1, "index": 9}, "revision": 9})
     cluster.answers("/v1/kv/colour", httpx.Response(200, content=b"red", headers={"etag": '"7"'}), method="GET")
     cluster.answers("/v1/kv/colour", written, method="PUT")
-    cluster.answers("/v1/kv", httpx.Response(200, json={"items": [], "next": None}), method="GET")
+    cluster.answers("/v1/kv", packed({}), method="GET")
     assert "red" in raftctl("kv get colour", code=0).out
     assert "9" in raftctl("kv put colour blue", code=0).out
     raftctl("kv list", code=0)

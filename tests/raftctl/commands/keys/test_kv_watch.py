@@ -30,8 +30,6 @@ def polls(cluster, clock):
             assert request.headers["x-raft-cluster"] == cluster.nodes[1]["cluster_id"]
             seen.append((node_of(request), request.url.params.get("after_revision")))
 
-    for status in cluster.nodes.values():
-        status["version"] = "0.7.0"
     cluster.hooks.append(note)
     return seen
 
@@ -174,11 +172,6 @@ def test_the_watch_ends_after_its_time(cluster, raftctl, clock):
     cluster.answers(CHANGES, *[quiet] * 9, method="GET")
     raftctl("kv watch k --after 5 --for 7s")
     assert clock.now - begun == pytest.approx(7, abs=0.01)
-
-
-def test_older_nodes_are_refused(cluster, raftctl, polls):
-    cluster.nodes[2]["version"] = "0.6.0"
-    assert ("not_supported", []) == (raftctl("kv watch k -o json", code=5).error["code"], polls)
 
 
 @pytest.mark.parametrize("words", ["", "k --prefix a/", "k --for soon"])

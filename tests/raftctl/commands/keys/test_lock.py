@@ -72,10 +72,8 @@ def test_the_value_of_another_program_is_not_shown(raftctl, cluster, how):
     assert "password" not in raftctl(f"lock k --timeout 0 {how} -- true", code=6).err
 
 
-def test_etcd_and_older_nodes_are_refused(raftctl, cluster):
+def test_etcd_is_refused(raftctl, cluster):
     raftctl("lock k --engine etcd -- true", code=5)
-    cluster.nodes[2]["version"] = "0.6.0"
-    raftctl("lock k -- true", code=5)
     assert cluster.mutations == []
 
 
