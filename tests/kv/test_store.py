@@ -404,6 +404,6 @@ def test_packed_pages_have_the_rows_of_the_store(log, count, changed):
 def test_a_slow_hash_keeps_apply_off_the_event_loop(monkeypatch):
     store = new_store()
     assert not store.may_take_long()
-    for module in ("store", "disk_store"):
+    for module in ("store", "disk.disk_store"):
         monkeypatch.setattr(f"raft_engine.kv.{module}.IS_HASH_SLOW", True)
     assert store.may_take_long()

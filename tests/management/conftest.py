@@ -25,9 +25,9 @@ def _long_time_limits(monkeypatch):
         "http.connection.HALF_CLOSED_S",
         "http.lingering_close.LINGER_S",
         "routes.cluster_status.MEMBER_ANSWERS_WITHIN_S",
-        "store_reads.COUNTING_S",
     ):
         monkeypatch.setattr(f"raft_engine.management.{limit}", DEADLINE_S)
+    monkeypatch.setattr("raft_engine.store_access.store_reads.COUNTING_S", DEADLINE_S)
 
 
 @pytest.fixture

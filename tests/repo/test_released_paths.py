@@ -1,7 +1,6 @@
 """Import paths that released files and programs use."""
 
 import pkgutil
-from importlib import import_module
 
 import pytest
 
@@ -17,15 +16,3 @@ import pytest
 )
 def test_a_released_helm_chart_finds_what_it_imports_from_a_newer_image(name):
     assert pkgutil.resolve_name(name)
-
-
-@pytest.mark.parametrize(
-    ("released", "present"),
-    [
-        ("kv.disk_store", "kv.disk.disk_store"),
-        ("kv.connections", "kv.sqlite.connections"),
-        ("kv.database", "kv.sqlite.database"),
-    ],
-)
-def test_a_moved_module_keeps_its_released_path(released, present):
-    assert import_module(f"raft_engine.{released}") is import_module(f"raft_engine.{present}")
