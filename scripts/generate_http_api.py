@@ -78,9 +78,7 @@ def _errors(common: set[str]) -> Iterator[str]:
         yield f"\n**{status}**\n"
         for code, row in sorted(PROBLEMS.items()):
             if row.status == status:
-                yield f"- `{code}`: {row.title}" + (
-                    f" (deprecated name of `{row.present_code}`)" if row.present_code else ""
-                )
+                yield f"- `{code}`: {row.title}"
 
 
 def _spans(names: Iterable[str]) -> str:

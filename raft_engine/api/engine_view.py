@@ -37,7 +37,7 @@ class EngineView:
     """The read-only part of `Raft`."""
 
     def __init__(self, loop: EngineLoop, watch: Watch) -> None:
-        self._loop = loop
+        self._loop: EngineLoop = loop
         self._watch = watch
         """What waits and subscriptions use. Unlike `_loop.watch`, it may belong to a handle that outlasts the engine."""
 

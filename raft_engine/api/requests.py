@@ -26,7 +26,7 @@ class Requests:
     """Sends requests to the loop of a running engine."""
 
     def __init__(self, loop: EngineLoop) -> None:
-        self._loop = loop
+        self._loop: EngineLoop = loop
         self._home = loop.home
         """The asyncio event loop and the thread on which the engine runs."""
 

@@ -211,7 +211,7 @@ def _error(reply: ForwardedReply) -> RaftError:
     code = reply.code or RefusalCode.OUTCOME_UNKNOWN
     if code is RefusalCode.TARGET_REFUSED:  # the leader has rejected the data
         return Rejected(reply.detail)
-    if reply.result == NO_SPACE_RESULT:
+    if code is RefusalCode.NO_SPACE or reply.result == NO_SPACE_RESULT:
         return Overloaded(Refusal(RefusalCode.NO_SPACE, reply.detail))
     if code not in _NOT_APPENDED:
         code = RefusalCode.OUTCOME_UNKNOWN

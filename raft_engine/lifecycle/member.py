@@ -69,7 +69,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity, bootstrap_state, new_incarnation
 from raft_engine.storage.interface import StateMachine
 from raft_engine.storage.recovery_hints import for_stopped_engine, name_node, with_hint
-from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
+from raft_engine.transport.bootstrap import bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.copy_stream import CopySource
 from raft_engine.transport.credentials import NodeTls
@@ -100,14 +100,6 @@ HAND_OVER_PAUSE_MAX_S = 0.25
 """The pause between two checks of a handover doubles, so that a refusing voter is not asked too often."""
 REPLY_FLUSH_S = 0.05
 """Time for the answer to "start" to leave over the transport, which is closed for the restart."""
-
-
-class OlderMemberError(RaftError):
-    """A member runs a version that does not send its status to other members."""
-
-    def __init__(self, peer: PeerId) -> None:
-        super().__init__(f"node {peer.node_id} runs an earlier version, which sends no status to members")
-        self.peer = peer
 
 
 @dataclass(eq=False, repr=False)
@@ -978,7 +970,6 @@ class Member:
 
         Raises:
             TransportError: The member does not answer in time.
-            OlderMemberError: The member runs an earlier version.
         """
         raft_address = self.raft_address_of(node_id, address)
         hello = StatusHello(
@@ -989,11 +980,7 @@ class Member:
             incarnation=self.me.incarnation,
             digest_at=digest_at,
         )
-        try:
-            return await member_status(raft_address, hello, ASK_TIMEOUT_S, self.tls, node_id)
-        except ClosedError:  # an earlier version hangs up on this hello, but still answers a bootstrap query
-            reply = await self._ask(raft_address, BootstrapQuery(self.identity.cluster))
-        raise OlderMemberError(PeerId(reply.node_id, reply.incarnation))
+        return await member_status(raft_address, hello, ASK_TIMEOUT_S, self.tls, node_id)
 
     def _on_start_request(self) -> None:
         self._forming_restart = self._tasks.start(self._restart_after_forming())

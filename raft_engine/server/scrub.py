@@ -17,8 +17,7 @@ So a round compares the states after one entry. Any node whose round is due begi
 A mark is a log entry that changes no data. Each node that has read its state asks the voters for their
 digests, and judges only itself. `raftctl verify digest` begins a round as well.
 
-The question for a digest is part of the request for a member's status. A member of an earlier release
-answers with its status, and counts as not comparable.
+The question for a digest is part of the request for a member's status.
 
 A *copy* is a node whose data directory was copied from a running node. It serves no requests until a
 round has verified its state.
@@ -57,7 +56,7 @@ from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.lifecycle.member import Member, OlderMemberError
+from raft_engine.lifecycle.member import Member
 from raft_engine.server.damage_watch import UNVERIFIED, DamageWatch
 from raft_engine.storage.directory.data_dir import SCRUB_FILE, DataDir
 from raft_engine.storage.files import FILE_MODE
@@ -364,7 +363,7 @@ class Scrub:
         return not (self.damage.is_halted or awaits_leader or metrics.recovery or metrics.restoring)
 
     async def _request_mark(self) -> bool:
-        """Ask the leader for a mark, and return whether one is coming. A leader of an earlier release appends none."""
+        """Ask the leader for a mark, and return whether one is coming."""
         if not self._compares_with_voters:
             return False
         leader = self._raft.current_leader
@@ -511,8 +510,6 @@ class Scrub:
         address = self._raft.metrics().membership.membership.nodes.get(node_id)
         try:
             return None if address is None else _decode_answer(await self._ask(node_id, address, index))
-        except OlderMemberError:
-            return DigestAnswer()
         except (RaftError, *UNREADABLE):
             return None
 

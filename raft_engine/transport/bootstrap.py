@@ -29,10 +29,6 @@ from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest
 from raft_engine.types.ids import UNKNOWN_INCARNATION, NodeId, PeerId
 
 
-class ClosedError(TransportError):
-    """The other side closed the connection instead of answering."""
-
-
 class NoAnswerError(TransportError):
     """The connection was not made, or nothing arrived on it in time."""
 
@@ -112,8 +108,7 @@ async def ask_once(
             `timeout_s`.
 
     Raises:
-        TransportError: The node cannot be reached, or does not answer in time.
-        ClosedError: The node closed the connection instead of answering.
+        TransportError: The node cannot be reached, closes the connection, or does not answer in time.
     """
     loop = asyncio.get_running_loop()
     answered: asyncio.Future[Reply] = loop.create_future()
@@ -124,7 +119,7 @@ async def ask_once(
 
     def on_lost(reason: str) -> None:
         if not answered.done():
-            answered.set_exception(ClosedError(f"{address} did not answer: {reason}"))
+            answered.set_exception(TransportError(f"{address} did not answer: {reason}"))
             answered.exception()  # the caller may have given up: asyncio would log it as never retrieved
         settle(lost, None)
 

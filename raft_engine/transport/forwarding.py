@@ -5,8 +5,8 @@
 A connection that begins with a `ForwardHello` carries `ForwardedWrite` messages in one direction and
 `ForwardedReply` messages in the other. The replies may come in another order than the writes.
 
-A node that does not take forwarded writes refuses the handshake. A stopped engine closes the connection,
-and so does version 0.1. Either way, no write has been sent.
+A node that does not take forwarded writes refuses the handshake. A stopped engine closes the connection.
+Either way, no write has been sent.
 """
 
 from __future__ import annotations
@@ -77,7 +77,11 @@ class ForwardedReply(msgspec.Struct, frozen=True, array_like=True):
 
 
 NO_SPACE_RESULT: Final = b"no_space"
-"""A node before 0.8.0 cannot decode the code `no_space`. So that refusal travels as `overloaded`, with this `result`."""
+"""The `result` of a refusal for lack of space, by which alone a node of 0.9.0 knows that refusal.
+
+As a leader, that release sends it with the code `overloaded`. As a forwarding node, it would take the code `no_space`
+without this result for an unknown outcome.
+"""
 
 _write_decoder: Final = msgspec.msgpack.Decoder(ForwardedWrite)
 _reply_decoder: Final = msgspec.msgpack.Decoder(ForwardedReply)
@@ -129,7 +133,7 @@ def serve_writes(connection: Connection, submit: Submit) -> None:
             if isinstance(outcome, Refusal):
                 reply = ForwardedReply(write.number, None, outcome.code, outcome.detail, outcome.leader)
                 if outcome.code is RefusalCode.NO_SPACE:
-                    reply = msgspec.structs.replace(reply, code=RefusalCode.OVERLOADED, result=NO_SPACE_RESULT)
+                    reply = msgspec.structs.replace(reply, result=NO_SPACE_RESULT)
             elif isinstance(outcome.result, EncodedResult):
                 reply = ForwardedReply(write.number, outcome.log_id, result=outcome.result.data)
             else:

@@ -21,7 +21,6 @@ else is read before them.
 etcd `rafthttp` compares cluster id, server version and receiver id on each new stream.
 
 A `StatusReply` has the status as in `GET /v1/status`, unless the `StatusHello` asks for something else.
-A node of version 0.1.0 closes the connection instead of answering.
 
 With `[tls]`, all of this is inside TLS 1.3, without session tickets. The first bytes show whether a
 dialer uses TLS. A TLS handshake begins with `16 03` and a third byte that is not 0. Read as a length,
@@ -43,6 +42,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from raft_engine import __version__
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import LENGTH, WIRE_VERSION, pack_peer
 from raft_engine.transport.credentials import NodeTls
@@ -67,6 +67,7 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
         is_unconfirmed: The dialer runs on a copied data directory, and has not participated in this
             boot.
         machine_kind: `store` or `application`, or "" if the dialer does not say what it runs.
+        release: The version of raft_engine that the dialer runs, or "" for 0.9.0 and earlier. `version` is that of the wire.
     """
 
     version: int
@@ -80,6 +81,7 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
     replaces: Replaced = ()
     is_unconfirmed: bool = False
     machine_kind: str = ""
+    release: str = ""
 
 
 class BootstrapHello(msgspec.Struct, frozen=True, tag="bootstrap"):
@@ -101,7 +103,7 @@ class ForwardHello(msgspec.Struct, frozen=True, tag="forward"):
 class StatusHello(msgspec.Struct, frozen=True, tag="status", omit_defaults=True):
     """A member wants to know the status of the acceptor: transport/member_status.py.
 
-    The field `digest_at` asks for something else in place of the status. Versions before 0.4 ignore it.
+    The field `digest_at` asks for something else in place of the status.
 
     - An index asks for the digest at that entry (server/scrub.py). The reply is a `DigestAnswer`
       (`types/comparison.py`) as an object, or null if the engine is stopped.
@@ -142,6 +144,7 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     replaces: Replaced = ()
     is_unconfirmed: bool = False
     machine_kind: str = ""
+    release: str = ""
 
 
 class Answer(msgspec.Struct, frozen=True, tag="answer"):
@@ -282,6 +285,7 @@ class Identity:
             replaces=own.replaces,
             is_unconfirmed=own.is_unconfirmed,
             machine_kind=own.machine_kind,
+            release=own.release,
         )
 
     def welcome(self) -> Welcome:
@@ -295,6 +299,7 @@ class Identity:
             replaces=self.replaces(),
             is_unconfirmed=self.boots.is_unconfirmed(),
             machine_kind=self.kind.announced if self.kind else "",
+            release=__version__,
         )
 
     def why_foreign(self, other: PeerHello | Welcome) -> str:

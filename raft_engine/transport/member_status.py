@@ -1,8 +1,7 @@
 """Asks another member for its status over its raft address, so that no client's token travels
 between nodes.
 
-The status is the JSON that the member's management endpoint sends. A node of an earlier version
-closes the connection after the handshake.
+The status is the JSON that the member's management endpoint sends.
 """
 
 from __future__ import annotations
@@ -31,7 +30,6 @@ async def member_status(
 
     Raises:
         TransportError: The member does not answer in time, or refuses.
-        ClosedError: The member closed the connection instead, as an earlier version does.
     """
     reply = await ask_once(address, encode_handshake(hello), timeout_s, tls or NodeTls(), node_id, STATUS_BYTES_MAX)
     if isinstance(reply, StatusReply):

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.management.protocol.access import hash_token
 from tests.acceptance.cluster import Cluster
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.releases import RELEASED, source_of
+from tests.tokens import hash_token
 
 pytestmark = pytest.mark.full
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from raft_engine.management.protocol.access import Role, Security, Token, hash_token
+from raft_engine.management.protocol.access import Role, Security, Token
+from tests.tokens import hash_token
 
 PUT = b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv"
 GET = b"GET /v1/kv/key HTTP/1.1\r\nHost: localhost\r\n\r\n"

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from raft_engine.management.protocol.access import Role, Security, Token, hash_token
+from raft_engine.management.protocol.access import Role, Security, Token
+from tests.tokens import hash_token
 
 TOKENS = {role: str(role)[0] * 32 for role in Role if role is not Role.OPEN}
 

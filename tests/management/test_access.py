@@ -8,11 +8,12 @@ import pytest
 
 from raft_engine.common.settings.token_lines import parse_line, tag_of
 from raft_engine.errors import ConfigError
-from raft_engine.management.protocol.access import Role, Security, Token, allowed_hosts, hash_token, host_name, load_tokens
+from raft_engine.management.protocol.access import Role, Security, Token, allowed_hosts, host_name, load_tokens
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
 from raft_engine.management.routes.openapi import DESCRIPTION
 from raft_engine.management.routes.table import ENDPOINTS
 from tests.management.secured import TOKENS, secured
+from tests.tokens import hash_token
 
 
 @pytest.mark.slow

@@ -9,13 +9,12 @@ import httpx
 import msgspec
 import pytest
 
-from raft_engine.lifecycle.member import OlderMemberError
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.schema import MemberError
 from raft_engine.management.routes import cluster_status as looking
 from raft_engine.management.routes.cluster_status import MEMBER_ANSWERS_WITHIN_S, Quorum, encoded_status, worst_quorum
-from raft_engine.types.ids import Incarnation, NodeId, PeerId
+from raft_engine.types.ids import Incarnation, NodeId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddress, StoredMembership
 from raft_engine.types.metrics import ServerState
 from tests.management.fakes import MEMBERSHIP, PEERS, FakeNode, address, log_id
@@ -47,13 +46,12 @@ def test_another_incarnation_of_a_voter_does_not_count():
     "changes",
     [
         {3: {"recovering": {"until": None, "reason": "wiped"}}},
-        {3: {"alarms": [{"code": "low_space"}, {"code": "older_copy"}]}},
-        {3: {"alarms": [{"code": "superseded"}]}},
+        {3: {"excluded": "older_copy"}},
         {3: {"excluded": "a_reason_of_a_later_version"}},
         {1: {"state": "leader", "replication": {"2": {"state": "replicate"}, "3": {"state": "reverted"}}}},
         {1: {"state": "leader", "term": 2, "replication": {"2": {"state": "replicate"}, "3": {"state": "unreachable"}}}},
     ],
-    ids=["recovering", "an older copy", "superseded", "excluded", "fenced by the leader", "not reached by its leader"],
+    ids=["recovering", "an older copy", "excluded", "fenced by the leader", "not reached by its leader"],
 )
 def test_a_voter_that_acknowledges_nothing_does_not_count(changes):
     answers = {node_id: answer | changes.get(node_id, {}) for node_id, answer in statuses(1, 2, 3).items()}
@@ -142,18 +140,6 @@ async def test_no_token_travels_to_another_address():
         body = await look(node, authorization=f"Bearer {TOKENS[Role.ADMIN]}")
     assert body["members"]["2"]["error"]["code"] == "unreachable"
     assert [] == connected
-
-
-async def test_a_member_of_an_earlier_version_runs_but_has_no_status():
-    nodes = members(1, 2, 3)
-
-    async def ask(number: NodeId) -> bytes:
-        raise OlderMemberError(PeerId(number, PEERS[number]))
-
-    nodes[0].ask = ask
-    body = await look(nodes[0])
-    assert ["older_version"] * 2 == [body["members"][number]["error"]["code"] for number in "23"]
-    assert (3, True) == (body["reachable"], body["has_quorum"])
 
 
 @pytest.mark.parametrize("data", [b"[]", b"{", b'"\xff"', b""])

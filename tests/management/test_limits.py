@@ -17,11 +17,11 @@ import pytest
 from raft_engine.management import admission
 from raft_engine.management.http import parser
 from raft_engine.management.http.server import ManagementServer
-from raft_engine.management.protocol.access import hash_token
 from tests.management.piped import DATE, INTERIM, Pipe
 from tests.management.program import start_program, wait_until_ready
 from tests.management.wire import read_reply, until
 from tests.server.node_files import Files
+from tests.tokens import hash_token
 
 HOST = b" HTTP/1.1\r\nHost: localhost\r\n"
 LAST = b"GET /livez" + HOST + b"Connection: close\r\n\r\n"

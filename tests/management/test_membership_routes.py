@@ -47,8 +47,7 @@ async def test_without_a_leader_that_is_reported(node, client):
 
 async def test_a_voter_that_lost_its_data_is_not_added_as_a_learner(node, client):
     reply = await client.post("/v1/membership/learners", json={**LEARNER, "id": 2})
-    assert (reply.status_code, reply.json()["code"]) == (409, "another_life")
-    assert reply.json()["present_code"] == "incarnation_changed"
+    assert (reply.status_code, reply.json()["code"]) == (409, "incarnation_changed")
     assert "raftctl rejoin-node 2" in reply.json()["hint"]
     assert [] == node.raft.trigger.calls
 

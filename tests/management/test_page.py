@@ -30,6 +30,7 @@ def status(node_id: int, leader: int | None, **changes):
         "term": 7,
         "leader": leader,
         "version": "1.2.3",
+        "bootstrap_state": "started",
         "committed": {"term": 7, "node_id": 1, "index": 5000},
         "applied": {"term": 7, "node_id": 1, "index": 5000},
         "snapshot": None,
@@ -150,7 +151,12 @@ def test_the_browser_may_run_only_the_script_of_the_page():
 
 @needs_browser
 def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
-    low = {"code": "low_space", "detail": "2 MiB are free", "hint": "free some space", "node": None}
+    low = {
+        "code": "low_space",
+        "detail": "2 MiB are free",
+        "hint_steps": [{"text": "free some space", "command": []}],
+        "node": None,
+    }
     stub.cluster = cluster(errors=(3,), n2={"alarms": [low]})
     browser.open(stub.url)
     text = browser.shows("degraded: node 1 leads; 2 of 3 voters up; tolerates no failure", "does not answer")
@@ -166,7 +172,7 @@ def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
 
 
 def alarm(code: str):
-    return {"alarms": [{"code": code, "detail": "", "hint": "", "node": None}]}
+    return {"alarms": [{"code": code, "detail": "", "hint_steps": [], "node": None}]}
 
 
 def replicating(**changes):
@@ -295,7 +301,7 @@ def test_a_lag_of_one_entry_is_drawn_flat(browser, stub):
 
 @needs_browser
 def test_text_of_nodes_stays_text(browser, stub):
-    tagged = {"code": TAG, "detail": TAG, "hint": TAG, "node": None}
+    tagged = {"code": TAG, "detail": TAG, "hint_steps": [{"text": TAG, "command": [TAG]}], "node": None}
     stub.cluster = cluster(name=TAG, n1={"alarms": [tagged], "version": TAG, "state": TAG}, n2={"fatal": TAG})
     stub.cluster["members"]["2"]["management"] = "javascript:alert(1)"
     browser.open(stub.url)

@@ -11,7 +11,7 @@ from raft_engine.common.settings.token_lines import parse_line
 from raft_engine.kv.commands import encode_put
 from raft_engine.management import revocation
 from raft_engine.management.authentication import Authentication
-from raft_engine.management.protocol.access import Role, Security, Token, hash_token
+from raft_engine.management.protocol.access import Role, Security, Token
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
 from raft_engine.management.routes.openapi import DESCRIPTION, description
@@ -19,6 +19,7 @@ from raft_engine.management.routes.table import ENDPOINTS
 from raft_engine.transport.tls_settings import TlsSettings
 from tests.certificates import Authority
 from tests.management.wire import read_reply, request, until
+from tests.tokens import hash_token
 
 LINES = {
     "root": "admin root",

@@ -25,8 +25,7 @@ def _codes_of_raftctl() -> set[str]:
 
 
 def test_the_table_has_every_code_of_a_node() -> None:
-    codes = {*PROBLEMS, *(row.present_code for row in PROBLEMS.values() if row.present_code)}
-    assert codes - set(TABLE) == set()
+    assert set(PROBLEMS) - set(TABLE) == set()
 
 
 @pytest.mark.slow

@@ -16,7 +16,6 @@ import pytest
 
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
 from raft_engine.errors import TransportError
-from raft_engine.management.protocol.access import hash_token
 from raft_engine.recipes import LockBusy, NotYetSupported, Shared, command, query, while_leading
 from raft_engine.recipes.client import batches
 from raft_engine.recipes.client.awaited_connections import AwaitedPool
@@ -26,6 +25,7 @@ from raft_engine.recipes.definition.calls import NoSuchCall
 from raft_engine.types.reply import CALL_BYTES_MAX
 from tests.ports import free_ports
 from tests.service.services import Counter, Services
+from tests.tokens import hash_token
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,6 @@ import pytest
 from raft_engine import AccessDenied, AsyncShared, ForwardToLeader, Rejected, Shared, command, connect, query, sync, watch
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.errors import Stopped
-from raft_engine.management.protocol.access import hash_token
 from raft_engine.recipes import LockInfo, watching
 from raft_engine.recipes.client import remote
 from raft_engine.recipes.client.endpoints import Endpoints
@@ -30,6 +29,7 @@ from raft_engine.types.reply import Reply
 from tests.core.builder import at
 from tests.polling import DEADLINE_S, until
 from tests.service.services import node_of
+from tests.tokens import hash_token
 
 slow = pytest.mark.slow
 RUNS: list[str] = []

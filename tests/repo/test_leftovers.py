@@ -11,7 +11,22 @@ LEFTOVERS = [
     (
         "raft_engine/transport/forwarding.py",
         "NO_SPACE_RESULT",
-        "A leader of 0.9.0 answers a forwarded write with this result if its store is full.",
+        "As a leader and as a forwarding node, 0.9.0 tells a full store from an overload only by this result.",
+    ),
+    (
+        "raft_engine/management/convert.py",
+        "birth=",
+        "raftctl 0.9.0 reads only this name of `bootstrap_state`, and takes a blank node without it for a started one.",
+    ),
+    (
+        "raft_engine/management/routes/node.py",
+        "expect_life",
+        "raftctl 0.9.0 sends only this name of `expect_engine_run` with a wipe.",
+    ),
+    (
+        "raftctl/error_codes.py",
+        "another_life",
+        "A node of 0.9.0 sends this code in place of `incarnation_changed`.",
     ),
 ]
 

@@ -12,7 +12,6 @@ import pytest
 from raft_engine import open_raft, sync
 from raft_engine.__main__ import main
 from raft_engine.errors import ConfigError, TransportError
-from raft_engine.management.protocol.access import hash_token
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.node_config import load_node_config
@@ -22,6 +21,7 @@ from raft_engine.transport.dual_stack import DualStack, Ipv4
 from tests.certificates import Authority
 from tests.ports import free_ports
 from tests.service.services import Counter
+from tests.tokens import hash_token
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")]
 

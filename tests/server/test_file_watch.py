@@ -9,10 +9,11 @@ import threading
 import pytest
 
 from raft_engine.errors import ConfigError
-from raft_engine.management.protocol.access import hash_token, load_tokens
+from raft_engine.management.protocol.access import load_tokens
 from raft_engine.server import file_watch
 from raft_engine.server.file_watch import FileWatch
 from tests.server.node_files import Files, running
+from tests.tokens import hash_token
 
 pytestmark = pytest.mark.slow
 

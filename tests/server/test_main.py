@@ -21,7 +21,6 @@ import raft_engine
 from raft_engine.__main__ import main
 from raft_engine.errors import InitializeError
 from raft_engine.lifecycle.kind_guard import write_kind_mark
-from raft_engine.management.protocol.access import hash_token
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.node_config import load_node_config
@@ -34,6 +33,7 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.metrics import ServerState
 from tests.messages import mentions
 from tests.server.node_files import Files, running
+from tests.tokens import hash_token
 
 pytestmark = pytest.mark.slow
 

@@ -8,12 +8,13 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import ConfigError
-from raft_engine.management.protocol.access import Role, hash_token
+from raft_engine.management.protocol.access import Role
 from raft_engine.server.node_config import NodeConfig, load_node_config, why_not_reached
 from raft_engine.server.node_settings import SETTINGS
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.types.ids import NodeId
 from tests.messages import mentions
+from tests.tokens import hash_token
 
 GOOD = """
 cluster = "demo"

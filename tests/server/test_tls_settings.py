@@ -13,7 +13,7 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.common.certificates import read_certificates
 from raft_engine.errors import ConfigError
-from raft_engine.management.protocol.access import Role, hash_token
+from raft_engine.management.protocol.access import Role
 from raft_engine.server.certificate_watch import CertificateWatch, load_or_refuse
 from raft_engine.server.node_config import load_node_config, settings_by_name
 from raft_engine.server.node_settings import SETTINGS
@@ -22,6 +22,7 @@ from raft_engine.types.ids import NodeId
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_node
 from tests.certificates import DAY, Authority
 from tests.messages import mentions
+from tests.tokens import hash_token
 
 FILES = '[tls]\ncert = "node-1.crt"\nkey = "node-1.key"\nca = "ca.crt"\n'
 ALLOW = FILES + 'mode = "allow"\n'

@@ -12,10 +12,10 @@ import httpx
 import pytest
 
 from raft_engine import ConfigError, Member, TransportError, open_raft
-from raft_engine.management.protocol.access import hash_token
 from raft_engine.server import file_watch, token_file
 from tests.ports import free_ports
 from tests.service.services import CONFIG, Counter, Services
+from tests.tokens import hash_token
 
 WRONG = {
     "reachable without encryption": ({"management": "0.0.0.0:9101"}, "insecure_allow_plaintext=True"),

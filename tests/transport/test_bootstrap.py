@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from raft_engine.errors import TransportError
-from raft_engine.transport.bootstrap import ClosedError, NoAnswerError, bootstrap_call
+from raft_engine.transport.bootstrap import NoAnswerError, bootstrap_call
 from raft_engine.transport.handshake import BootstrapHello, encode_handshake
 from raft_engine.types.bootstrap import BootstrapPrepare, BootstrapQuery, BootstrapReply, BootstrapState
 from raft_engine.types.membership import NodeAddress, uniform
@@ -108,7 +108,7 @@ async def test_a_node_that_stops_while_it_answers_is_reported(start):
     call = asyncio.create_task(bootstrap_call(transport.listening_on, CLUSTER, QUERY, 30))
     await asked.wait()
     await transport.close()
-    with pytest.raises(ClosedError):
+    with pytest.raises(TransportError, match="did not answer:"):
         await call
 
 

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import msgspec
+from unittest.mock import Mock
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raft_engine.errors import TransportError
+from raft_engine.api.write_forwarder import _error
+from raft_engine.errors import Overloaded, TransportError
 from raft_engine.transport.forwarding import (
     ForwardedReply,
     ForwardedWrite,
     decode_forwarded_reply,
     decode_write,
     encode_frame,
+    serve_writes,
 )
-from raft_engine.types.log_id import LogId
-from raft_engine.types.outcomes import RefusalCode
+from raft_engine.types.outcomes import Refusal, RefusalCode
 from tests.core.builder import at
 
 MESSAGES = [
@@ -32,20 +34,19 @@ def test_a_message_arrives_as_it_was_sent():
     assert MESSAGES == [decode(encode_frame(message)) for decode, message in zip(decoders, MESSAGES, strict=True)]
 
 
-class ReleasedReply(msgspec.Struct, array_like=True):
-    """The reply as versions 0.1 to 0.5 write and read it."""
+def test_a_full_store_sends_its_code_and_the_result_that_0_9_0_looks_for():
+    connection = Mock()
+    serve_writes(connection, lambda _data, done: done(Refusal(RefusalCode.NO_SPACE, "full")))
+    on_frame = connection.frames_from_now_on.call_args.args[0]
+    on_frame(encode_frame(ForwardedWrite(7, b"data")))
+    reply = decode_forwarded_reply(connection.send.call_args.args[0])
+    assert (reply.code, reply.result) == (RefusalCode.NO_SPACE, b"no_space")
 
-    number: int
-    log_id: LogId | None
-    code: RefusalCode | None = None
-    detail: str = ""
-    leader: int | None = None
 
-
-def test_earlier_versions_and_this_one_read_each_other_s_replies():
-    released = ReleasedReply(7, at(2, 9))
-    assert msgspec.msgpack.decode(encode_frame(MESSAGES[1])[8:], type=ReleasedReply) == released
-    assert decode_forwarded_reply(encode_frame(released)) == MESSAGES[1]
+@pytest.mark.parametrize(("code", "result"), [(RefusalCode.NO_SPACE, b""), (RefusalCode.OVERLOADED, b"no_space")])
+def test_a_full_store_is_known_by_either_its_code_or_its_result(code, result):
+    error = _error(ForwardedReply(7, None, code, "full", result=result))
+    assert (type(error), error.refusal.code) == (Overloaded, RefusalCode.NO_SPACE)
 
 
 @given(st.sampled_from(MESSAGES), st.integers(0), st.integers(1, 255))

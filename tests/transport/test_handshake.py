@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raft_engine import __version__
 from raft_engine.errors import TransportError
 from raft_engine.transport.handshake import (
     HELLO_BYTES_MAX,
@@ -34,6 +35,11 @@ def identity(cluster: str = CLUSTER, cluster_id: str = CLUSTER_ID, me=ALICE) -> 
 def test_a_hello_comes_out_as_it_went_in():
     hello = identity().hello(BOB)
     assert hello == decode_hello(encode_handshake(hello))
+
+
+def test_both_sides_name_their_release():
+    assert decode_hello(encode_handshake(identity().hello(BOB))).release == __version__
+    assert decode_reply(encode_handshake(identity().welcome())).release == __version__
 
 
 def test_a_bootstrap_request_keeps_its_membership():

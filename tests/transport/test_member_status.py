@@ -8,7 +8,6 @@ import json
 import pytest
 
 from raft_engine.errors import TransportError
-from raft_engine.transport.bootstrap import ClosedError
 from raft_engine.transport.handshake import StatusHello, encode_handshake
 from raft_engine.transport.member_status import STATUS_BYTES_MAX, member_status
 from tests.transport.peers import CLUSTER, CLUSTER_ID, dial_raw, peer, rest_of
@@ -78,12 +77,12 @@ async def test_a_status_that_cannot_be_sent_is_a_refusal(listening):
         await member_status(await listening(status), HELLO, 30)
 
 
-async def test_a_node_of_an_earlier_version_closes_the_connection():
+async def test_a_connection_that_is_closed_without_an_answer_is_an_error():
     async def close(reader, writer) -> None:
         await reader.read(1)
         writer.close()
 
     async with await asyncio.start_server(close, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        with pytest.raises(ClosedError):
+        with pytest.raises(TransportError, match="did not answer:"):
             await member_status(f"127.0.0.1:{port}", HELLO, 30)

@@ -64,13 +64,13 @@ function lagOf(id, status, leader) {
 const isStalled = (id, leader) => leader?.stalled_members?.includes(Number(id));
 
 function stateOf(id, member, leader) {
-  const { status, error } = member;
-  if (!status) return [error.code === "older_version" ? "runs an older version" : "does not answer", error.code === "older_version" ? "warn" : "bad"];
+  const { status } = member;
+  if (!status) return ["does not answer", "bad"];
   if (status.fatal) return ["failed", "bad"];
   if (status.state === "shutdown") return ["engine stopped", "bad"];
   if (member.excluded) return ["excluded", "bad"];
   if (status.recovering) return ["recovering", "warn"];
-  if (status.birth === "blank") return ["blank", member.voter ? "bad" : "warn"];
+  if (status.bootstrap_state === "blank") return ["blank", member.voter ? "bad" : "warn"];
   const target = leader?.replication?.[id]?.state;
   if (target === "unreachable") return ["unreachable from the leader", "bad"];
   if (target === "reverted") return ["lost data, excluded", "bad"];
@@ -127,12 +127,12 @@ function troublesOf(cluster, leader) {
   const run = runOf(cluster);
   if (run && !run.running) found.push({ title: "A runbook is unfinished", detail: run.text, hint_steps: [step("", run.command)] });
   const aside = cluster.members[cluster.asked]?.status?.set_aside;
-  if (aside) found.push({ title: "Attributes are set aside", ...aside });
+  if (aside) found.push({ title: "Attributes are set aside", detail: aside.detail, hint_steps: [step(aside.hint)] });
   for (const [id, member] of Object.entries(cluster.members)) {
     if (isWorkedOn(cluster, id)) continue;
     const [state, className] = stateOf(id, member, leader);
     const title = `Node ${id} (${addressOf(member)}): ${state}`;
-    if (!member.status && className === "bad") {
+    if (!member.status) {
       const ifLost = cluster.has_quorum
         ? [step("if its data is gone, start it with an empty directory, then", `raftctl rejoin-node ${id}`), step("if its machine is gone", `raftctl replace-node ${id} --with URL`)]
         : [step("if a majority has lost its data for good, stop the survivors and follow", "raftctl recover plan --help")];
@@ -148,7 +148,7 @@ function alarmsOf(cluster) {
   const found = [];
   for (const [id, { status }] of Object.entries(cluster.members)) {
     if (!status) continue;
-    if (status.fatal) found.push({ from: id, code: status.fatal_code ?? "fatal", detail: status.fatal, hint: "" });
+    if (status.fatal) found.push({ from: id, code: status.fatal_code ?? "fatal", detail: status.fatal });
     const isPlanned = (alarm) => limits.step_alarms.includes(alarm.code) && isWorkedOn(cluster, alarm.node ?? id);
     for (const alarm of status.alarms) if (!isPlanned(alarm)) found.push({ from: id, ...alarm });
   }
@@ -164,10 +164,9 @@ function checksOf(cluster, leader) {
   const recovering = where(({ status }) => status?.recovering);
   const dissent = where(({ status, voter }) => voter && status && status.state !== "shutdown" && (status.leader !== leader?.node_id || status.term !== leader.term));
   const notUp = named([absent, "unavailable"], [recovering.filter((id) => !absent.includes(id)), "recovering"]);
-  const isSilent = (member) => !member.status && member.error.code !== "older_version";
-  const stalled = where((member, target, id) => isStalled(id, leader) || (target && (isSilent(member) || target.state !== "replicate")));
+  const stalled = where((member, target, id) => isStalled(id, leader) || (target && (!member.status || target.state !== "replicate")));
   const slow = where((_, target, id) => target?.lag > limits.lag_max && !stalled.includes(id));
-  const blank = where(({ status }) => status && (status.birth ?? "started") !== "started");
+  const blank = where(({ status }) => status && status.bootstrap_state !== "started");
   const armed = where((_, target) => target?.revert_armed);
   const alarms = alarmsOf(cluster).filter((alarm) => !limits.accepted_alarms.includes(alarm.code));
   const hasQuorum = cluster.has_quorum && !isStalled(leader?.node_id, leader) && (leader?.last_quorum_acked_ms_ago ?? 0) <= limits.quorum_silent_ms_max;
@@ -259,11 +258,10 @@ function rowOf(id, member, leader, asked) {
 
 const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
-function alarmItem({ title, from, node, code, detail, hint, hint_steps }) {
+function alarmItem({ title, from, node, code, detail, hint_steps: steps = [] }) {
   const item = element("li");
   const about = node && String(node) !== from ? `Node ${node}: ${code} (reported by node ${from})` : `Node ${from}: ${code}`;
   item.append(element("strong", title ?? about), element("div", detail));
-  const steps = hint_steps ?? (hint ? [step(hint)] : []); // a node before 0.4.0 sends only text
   if (steps.length) item.append(element("div", "What to do:", "quiet"));
   for (const { text, command } of steps) {
     const line = element("div", text && command.length ? `${text}: ` : text, "step");

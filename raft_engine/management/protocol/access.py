@@ -11,7 +11,6 @@ file, logs and errors never contain a token. Source: OWASP DNS rebinding.
 from __future__ import annotations
 
 import enum
-import hashlib
 import hmac
 import os
 import stat
@@ -25,7 +24,7 @@ import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.net.hosts import is_ip_address
-from raft_engine.common.settings.token_lines import DIGEST_PREFIX, TokenLine, parse_line
+from raft_engine.common.settings.token_lines import TokenLine, parse_line
 from raft_engine.common.texts.text import UnreadableTextError, read_text
 from raft_engine.common.tls import node_ids, why_exposed
 from raft_engine.errors import ConfigError
@@ -178,11 +177,6 @@ def allowed_hosts(listen: str, advertised: str, extra: Iterable[str] = ()) -> fr
     hosts = {host_name(listen), host_name(advertised_authority), *map(host_name, extra)}
     hosts.update(_LOOPBACK_NAMES)
     return frozenset(hosts - {"", "0.0.0.0", "::"})  # noqa: S104 (taken out: no host has this name)
-
-
-def hash_token(token: str) -> str:
-    """Return a token in the form used in a token file."""
-    return DIGEST_PREFIX + hashlib.sha256(token.encode()).hexdigest()
 
 
 def why_tokens_exposed(path: Path) -> str:

@@ -55,14 +55,12 @@ class Row(NamedTuple):
     Attributes:
         retry_after_s: When to repeat the request, or None if waiting does not help.
         hint: The hint for an error that has no hint of its own.
-        present_code: For a deprecated code, the code that replaces it.
     """
 
     status: int
     title: str
     retry_after_s: int | None = None
     hint: str = ""
-    present_code: str = ""
 
 
 PROBLEMS: Final[Mapping[str, Row]] = {
@@ -121,7 +119,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "prepared_for_another": Row(409, "A member is prepared for another cluster"),
     "other_cluster": Row(409, "The request is meant for another cluster"),
     "other_node": Row(409, "The request is meant for another node"),
-    "another_life": Row(409, "The node lost its data", present_code="incarnation_changed"),
+    "incarnation_changed": Row(409, "The node lost its data"),
     "member_unreachable": Row(409, "A member cannot be reached"),
     # the state of this process does not allow the request
     "raft_stopped": Row(503, "The Raft engine of this node is stopped"),
@@ -302,7 +300,6 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
         hint = for_node(hint, metrics.me.node_id)
     return msgspec.structs.replace(
         _basic_body(problem, problem.detail, hint),
-        present_code=row.present_code or UNSET,
         leader=leader,
         term=metrics.term,
         measured=UNSET if problem.measured is None else dict(problem.measured),

@@ -403,8 +403,7 @@ class EngineRunBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class WipeRequest(Mutation, frozen=True, kw_only=True):
     """A request to wipe a stopped node. `expect_engine_run` is the run of the engine that was
     stopped before the barrier. If the engine ran again since, the wipe is refused, as it may have
-    acknowledged later entries. `expect_life` is its deprecated name, the only one that nodes of
-    version 0.1 accept.
+    acknowledged later entries. `expect_life` is its deprecated name, which raftctl 0.9.0 sends.
     """
 
     confirm_node: Id
@@ -503,7 +502,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         bootstrap_state: The value is `blank`, `prepared` or `started`.
-        birth: The deprecated name of `bootstrap_state`. Nodes of version 0.1 send only this name.
+        birth: The deprecated name of `bootstrap_state`. raftctl 0.9.0 reads only this name.
         fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
             The field is null if there is no failure.
         free_bytes: The free space of the data directory's file system, or 0 with `over_quota`.
@@ -618,7 +617,7 @@ class MemberError(msgspec.Struct, frozen=True):
 
 class Member(msgspec.Struct, frozen=True):
     """One member as seen by the asked node. Either `status` (unchanged from that member) or `error`
-    is null. `excluded` is as in a status, and is also set for members that run a version before 0.4.
+    is null. `excluded` is as in a status.
     """
 
     raft: str
@@ -863,8 +862,8 @@ class ChangeList(msgspec.Struct, frozen=True):
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """An error in the format of RFC 9457. `hint_steps` repeats `hint` for programs, with each command as an
-    argument list. If `code` is deprecated, `present_code` is its new name. If `duplicate` is true, the error
-    is that of an earlier write with the same Idempotency-Key, and `revision` may be out of date.
+    argument list. If `duplicate` is true, the error is that of an earlier write with the same Idempotency-Key,
+    and `revision` may be out of date.
     """
 
     type: str
@@ -872,7 +871,6 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     status: int
     detail: str
     code: str
-    present_code: str | UnsetType = UNSET
     leader: LeaderBody | None = None
     term: int | None = None
     hint: str | None = None

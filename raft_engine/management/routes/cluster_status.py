@@ -6,20 +6,19 @@ The nodes ask each other over their raft addresses, as members: no token of a cl
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Final
 
 import msgspec
 
-from raft_engine.common.alarm_codes import ACCEPTED_ALARMS, STEP_ALARMS, exclusion
+from raft_engine.common.alarm_codes import ACCEPTED_ALARMS, STEP_ALARMS
 from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
 from raft_engine.core.quorum import majority
 from raft_engine.errors import TransportError
-from raft_engine.lifecycle.member import OlderMemberError
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.protocol import schema
-from raft_engine.types.ids import NodeId, PeerId
+from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.metrics import ReplicationState, ServerState
 from raft_engine.types.unreadable import UNREADABLE
@@ -32,14 +31,6 @@ Answer = dict[str, object] | schema.MemberError
 """A member's status as it has sent it, or the reason why there is none."""
 
 
-class _Asked(NamedTuple):
-    """The result of asking one member for its status."""
-
-    answer: Answer
-    older_peer: PeerId | None = None
-    """The member, if it runs an earlier version that cannot send its status to another node."""
-
-
 async def encoded_status(node: NodeControl) -> bytes:
     """Return the status of this node as JSON."""
     metrics = metrics_of(node)
@@ -47,21 +38,18 @@ async def encoded_status(node: NodeControl) -> bytes:
     return msgspec.json.encode(status_body(node, metrics, counts))
 
 
-async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress) -> _Asked:
+async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress) -> Answer:
     """Ask a member for its status. A failure becomes the answer."""
     try:
         async with asyncio.timeout(MEMBER_ANSWERS_WITHIN_S):
             status = await node.member.ask_status(node_id, address)
-        return _Asked(msgspec.json.decode(status, type=dict[str, object]))
+        return msgspec.json.decode(status, type=dict[str, object])
     except TimeoutError:
-        return _Asked(schema.MemberError("timed_out", f"no answer from {address.raft} in {MEMBER_ANSWERS_WITHIN_S:g} s"))
-    except OlderMemberError as error:
-        detail = f"{error}; ask the node's own endpoint: {address.management}/v1/status"
-        return _Asked(schema.MemberError("older_version", detail), older_peer=error.peer)
+        return schema.MemberError("timed_out", f"no answer from {address.raft} in {MEMBER_ANSWERS_WITHIN_S:g} s")
     except TransportError as error:
-        return _Asked(schema.MemberError("unreachable", str(error)))
+        return schema.MemberError("unreachable", str(error))
     except UNREADABLE as error:
-        return _Asked(schema.MemberError("malformed", f"{address.raft}: {error}"))
+        return schema.MemberError("malformed", f"{address.raft}: {error}")
 
 
 async def poll_members(node: NodeControl) -> schema.Cluster:
@@ -72,12 +60,11 @@ async def poll_members(node: NodeControl) -> schema.Cluster:
     membership = metrics.membership.membership
     others = [node_id for node_id in sorted(membership.nodes) if node_id != node.node_id]
     results = await asyncio.gather(*(_ask(node, node_id, membership.nodes[node_id]) for node_id in others))
-    answers = {node_id: result.answer for node_id, result in zip(others, results, strict=True)}
-    older_peers = {result.older_peer for result in results if result.older_peer is not None}
+    answers = dict(zip(others, results, strict=True))
     if node.node_id in membership.nodes:
         answers[node.node_id] = msgspec.to_builtins(view, str_keys=True)
     voters = set(membership.voter_ids())
-    quorum = worst_quorum(membership, answers, older_peers)
+    quorum = worst_quorum(membership, answers)
     return schema.Cluster(
         cluster=node.cluster,
         asked=node.node_id,
@@ -109,10 +96,6 @@ class _Target(msgspec.Struct, frozen=True):
     state: str = ""
 
 
-class _Alarm(msgspec.Struct, frozen=True):
-    code: str = ""
-
-
 class _Status(msgspec.Struct, frozen=True):
     """The parts of a member's status that are needed for the quorum."""
 
@@ -120,21 +103,16 @@ class _Status(msgspec.Struct, frozen=True):
     state: str = ""
     term: int = 0
     recovering: object = None
-    alarms: tuple[_Alarm, ...] = ()
     excluded: str | None = None
     replication: dict[NodeId, _Target] | None = None
     stalled_members: tuple[NodeId, ...] = ()
-
-    @property
-    def why_excluded(self) -> str | None:
-        return self.excluded or exclusion(alarm.code for alarm in self.alarms)
 
     @property
     def takes_part(self) -> bool:
         """Whether the node acknowledges writes according to its own status: not while it is
         stopped, excluded or recovering.
         """
-        return self.state != ServerState.SHUTDOWN.value and self.recovering is None and self.why_excluded is None
+        return self.state != ServerState.SHUTDOWN.value and self.recovering is None and self.excluded is None
 
 
 def _parsed_status(answer: Answer) -> _Status | None:
@@ -146,14 +124,13 @@ def _parsed_status(answer: Answer) -> _Status | None:
         return None
 
 
-def worst_quorum(membership: Membership, answers: Mapping[NodeId, Answer], older: Collection[PeerId] = ()) -> Quorum:
+def worst_quorum(membership: Membership, answers: Mapping[NodeId, Answer]) -> Quorum:
     """Return the state of the voter set that can lose the fewest nodes. A joint configuration needs
-    a majority in each set. Members in `older` run, although their status is not known.
+    a majority in each set.
     """
     statuses = {node_id: status for node_id, answer in answers.items() if (status := _parsed_status(answer)) is not None}
     cut_off = _cut_off(statuses.values())
     running = {(node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part}
-    running |= {(peer.node_id, peer.incarnation) for peer in older}
     reachable = {(node_id, incarnation) for node_id, incarnation in running if node_id not in cut_off}
     quorums = []
     for voter_set in membership.configs:
@@ -191,5 +168,5 @@ def _member(address: NodeAddress, voter: bool, answer: Answer) -> schema.Member:
         voter=voter,
         status=None if isinstance(answer, schema.MemberError) else answer,
         error=answer if isinstance(answer, schema.MemberError) else None,
-        excluded=None if parsed is None else parsed.why_excluded,
+        excluded=None if parsed is None else parsed.excluded,
     )

@@ -40,7 +40,7 @@ routes: Final = Routes()
     "POST /v1/membership/learners",
     Role.ADMIN,
     "Add a learner, which replicates everything and does not vote. Leader only.",
-    codes=("member_unreachable", "prepared_for_another", "already_initialized", "another_life", *_CODES_OF_A_CHANGE),
+    codes=("member_unreachable", "prepared_for_another", "already_initialized", "incarnation_changed", *_CODES_OF_A_CHANGE),
 )
 async def add_learner(call: Call, body: schema.LearnerRequest) -> Reply:
     check_address(str(body.id), body.raft, body.management)
@@ -81,7 +81,9 @@ def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
     incarnations = {voter.incarnation for voter in membership.voters() if voter.node_id == peer.node_id}
     if incarnations and peer.incarnation not in incarnations:
         detail = f"node {peer.node_id} is a voter, but another incarnation of it answers: its data is lost"
-        raise ProblemError("another_life", detail, hint=Hint(run("to admit it again", "raftctl rejoin-node", peer.node_id)))
+        raise ProblemError(
+            "incarnation_changed", detail, hint=Hint(run("to admit it again", "raftctl rejoin-node", peer.node_id))
+        )
 
 
 @routes.action(
