@@ -9,8 +9,8 @@ is covered without a change here. Before a kubelet ends a member, `stops.py` che
 
 A call of `kubeadm.sh` fails before or after it acts, or does nothing and reports success, or its machine goes
 off, or raftctl is killed. A step begins with a kill or Ctrl-C. The first read of a step fails, and the first
-change of each kind fails, loses its reply, or is followed by a kill. The tests run only the cases that have
-revealed a bug.
+change of each kind fails, loses its reply, or is followed by a kill. The download of a snapshot fails, breaks
+off, or is ended by a kill. The tests run only the cases that have revealed a bug.
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ FAULTS = {
     "check": ("fails-before", "does-nothing", "machine-off", "killed"),  # it changes nothing, so before is after
     "step": ("killed", "interrupted"),
     "read": ("fails-before",),
+    "stream": ("fails-before", "fails-after", "killed"),
     "change": ("fails-before", "fails-after", "killed"),
 }
 """By the first word of a place; the other calls of a driver get `AT_A_CALL`."""

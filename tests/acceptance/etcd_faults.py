@@ -1,7 +1,8 @@
 """Plants a fault inside raftctl, at a step of a run or at a request to etcd.
 
 The places are `step-STEP` (the journal has recorded its beginning), `read-STEP` (its first request that
-changes nothing) and `change-STEP-METHOD` (its first request of each kind that changes something).
+changes nothing), `stream-STEP` (its download of a snapshot) and `change-STEP-METHOD` (its first request of
+each kind that changes something).
 The file `places` lists those that the run has passed, and a file `fault.PLACE` names what happens there.
 """
 
@@ -20,6 +21,7 @@ from raftctl.runbook.framework import Run
 def plant(folder: Path) -> None:
     """Call this in the process of raftctl, before it starts."""
     write, call, lock = Run.write, Channels._call, threading.Lock()
+    stream = Channels.stream
     passed: set[str] = set()
     step = ""
 
@@ -54,4 +56,15 @@ def plant(folder: Path) -> None:
             raise CtlError("outcome_unknown", f"{url} did not reply")
         return reply
 
-    Run.write, Channels._call = faulty_write, faulty_call
+    def faulty_stream(channels, url, method, *, within_s):
+        fault = fault_at(f"stream-{step}")
+        if fault == "fails-before":
+            raise CtlError("unreachable", f"{url}: Connection refused")
+        for message in stream(channels, url, method, within_s=within_s):
+            yield message
+            if fault == "killed":
+                os.kill(os.getpid(), signal.SIGKILL)
+            if fault == "fails-after":
+                raise CtlError("unreachable", f"{url} closed the connection")
+
+    Run.write, Channels._call, Channels.stream = faulty_write, faulty_call, faulty_stream

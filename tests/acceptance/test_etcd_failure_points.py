@@ -29,6 +29,18 @@ def test_a_restore_keeps_the_writes_of_an_old_cluster_that_returned_and_went_off
     assert "kubeadm.sh load" not in lab.log.partition("raftctl runs resume")[2]
 
 
+def test_a_restore_goes_on_without_its_snapshot_only_with_an_override(tmp_path: Path):
+    with Lab(tmp_path, Case("restore", "command", "stream-snapshot", "fails-after")) as lab:
+        lab.prepare()
+        code, printed = lab.break_run()
+        assert (code, "--override old-data-saved" in printed) == (5, True), lab.log
+        assert {number: lab.pid(number) for number in lab.pids} == lab.pids
+        lab.line += " --override old-data-saved"
+        assert lab.break_run()[0] == 0, lab.log
+        lab.check_effect()
+        assert not [*tmp_path.glob("state/runs/*.db")]
+
+
 def test_a_rebuild_goes_on_after_the_emptied_pod_was_started_with_its_old_manifest(tmp_path: Path):
     lab = play(tmp_path, Case("rejoin-cp2", "kubeadm", "wipe-cp2-1", "fails-after", "started-by-hand", "resume"))
     assert lab.codes[-1] == 0

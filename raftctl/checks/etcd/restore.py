@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
+from typing import Final
 
-from raftctl.advice import Advice, Command, Hint, see
+from raftctl.advice import FILE, Advice, Command, Hint, N, see
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.etcd_versions import can_restore, sends_snapshot_as_learner
 from raftctl.cluster.models import NodeStatus, index_of
@@ -12,6 +13,8 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import State
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import listed, node_list
+
+OLD_DATA_SAVED: Final = "old-data-saved"
 
 
 def best_copy(observed: Observation) -> NodeStatus | None:
@@ -21,6 +24,16 @@ def best_copy(observed: Observation) -> NodeStatus | None:
     """
     senders = [one for one in observed.of_members if one.state != State.LEARNER or sends_snapshot_as_learner(one)]
     return max(senders, key=lambda status: (index_of(status.applied), status.state != State.LEARNER), default=None)
+
+
+def old_data_saved(measured: str, *, holds: bool) -> Finding:
+    """Return the rule that a snapshot keeps the data which a file replaces. It can fail only when that snapshot is saved."""
+    hint = Advice(
+        "fix the cause, and run the command again",
+        Advice("to save the data of another member", Command("snapshot save", FILE, node=N)),
+        f"to keep the old data only in the data directories, add --override {OLD_DATA_SAVED}",
+    )
+    return finding(OLD_DATA_SAVED, holds, measured, "a snapshot of the current data", hint=hint, overridable=True)
 
 
 def quorum_lost(observed: Observation) -> Finding:

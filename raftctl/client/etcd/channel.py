@@ -8,11 +8,14 @@ raftctl must also work without one. So a login that gives no token does not stop
 1. The call is sent with the token if there is one, and otherwise without.
 2. If etcd denies the call for lack of a valid token, it is repeated once, after a login.
 3. If it is denied again because there is still no token, the login's error is reported (`_root_cause`).
+
+Every call takes these steps, also one with a streamed reply (`_send_with_login`).
 """
 
 from __future__ import annotations
 
 import functools
+import itertools
 import os
 import re
 import ssl
@@ -20,7 +23,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from raft_engine.common.certificates import Certificate
 from raftctl.advice import Advice, Command, Hint, see
@@ -38,6 +41,8 @@ from raftctl.config.settings import REQUEST_TIMEOUT_S
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.text import printable, typed_bytes
+
+T = TypeVar("T")
 
 _TEXT_MAX: Final = 300
 _GRPC_PREFIXES: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed to connect to remote host: )?")
@@ -182,12 +187,18 @@ class Channels:
             CtlError: The stream broke off.
         """
         call = self._channel(url, within_s).unary_stream(f"/etcdserverpb.{method}")
-        self._log_in_if_due(url)
-        token = self._token
+        limit_s = self._limit_s(url, within_s)
+
+        def begin(token: str) -> Iterator[bytes]:
+            replies = call(b"", timeout=limit_s, metadata=_metadata(token))
+            first = [*itertools.islice(replies, 1)]  # a denial arrives in place of the first message
+            return itertools.chain(first, replies)
+
+        messages = self._send_with_login(url, method, begin, limit_s, is_change=False)
         try:
-            yield from call(b"", timeout=self._limit_s(url, within_s), metadata=_metadata(token))
+            yield from messages
         except self._grpc.RpcError as error:
-            raise self._root_cause(url, token, self._error(error, url, within_s, is_change=False)) from None
+            raise self._error(error, url, limit_s, is_change=False) from None
 
     def metrics(self, url: str, within_s: float) -> Metrics | None:
         """Return the metrics of a member, or None if the member's client URL does not serve metrics.
@@ -200,15 +211,22 @@ class Channels:
         return found if found != Metrics() else None
 
     def _call(self, url: str, method: str, request: bytes, within_s: float, *, is_change: bool) -> bytes:
-        """Make a call. If it is denied for lack of a valid token, log in and make it once more."""
         call: Callable[..., bytes] = self._channel(url, within_s).unary_unary(f"/etcdserverpb.{method}")
         limit_s = self._limit_s(url, within_s)
 
-        def send(token: str) -> bytes | CtlError:
+        def ask(token: str) -> bytes:
+            return call(request, timeout=limit_s, metadata=_metadata(token))
+
+        return self._send_with_login(url, method, ask, limit_s, is_change=is_change)
+
+    def _send_with_login(self, url: str, method: str, call: Callable[[str], T], limit_s: float, *, is_change: bool) -> T:
+        """Make a call, which takes the token. If it is denied for lack of a valid token, log in and make it once more."""
+
+        def send(token: str) -> T | CtlError:
             if self._verbose:
                 sys.stderr.write(f"{method} {printable(url)}\n")
             try:
-                return call(request, timeout=limit_s, metadata=_metadata(token))
+                return call(token)
             except self._grpc.RpcError as error:
                 return self._error(error, url, limit_s, is_change=is_change)
 

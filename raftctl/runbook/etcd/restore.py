@@ -1,6 +1,6 @@
 """backup restore on etcd: give all members the data of one snapshot, as a new cluster.
 
-    snapshot   Save the current data, if a member answers.
+    snapshot   Save the current data. The step is skipped if no member answers, and none answered the plan.
     build      Make every data directory on this machine, so the other machines need no etcdutl. The revision goes
                up and is marked as compacted, so a client that watches must list again.
     stop       Stop all members.
@@ -43,9 +43,16 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl.actions.etcd.snapshot import save
 from raftctl.advice import FILE, Advice, Command, Labelled, see
-from raftctl.checks.etcd.restore import best_copy, left_out_stopped, no_new_writes, old_cluster_stopped, quorum_lost
+from raftctl.checks.etcd.restore import (
+    best_copy,
+    left_out_stopped,
+    no_new_writes,
+    old_cluster_stopped,
+    old_data_saved,
+    quorum_lost,
+)
 from raftctl.checks.etcd.revision import highest_revision
-from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.checks.findings import Finding, LockHolder, enforce, finding
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
 from raftctl.client.etcd import sightings
 from raftctl.client.etcd.messages import Location, Member
@@ -229,6 +236,8 @@ class EtcdRestore(Runbook):
         if best is None or best.etcd is None:
             if self.params.is_from_survivor:
                 raise CtlError("unreachable", "the survivor no longer answers", hint=see("doctor"))
+            if self.state.promises_snapshot:
+                return _without_snapshot(run, "no member answers any more")
             return "no snapshot was saved, because no member answers"
         path = runs_path() / f"{run.run_id}.db"
         try:
@@ -237,7 +246,7 @@ class EtcdRestore(Runbook):
             if self.params.is_from_survivor:
                 error.add_hint(FROM_A_DATABASE)
                 raise
-            return f"no snapshot could be saved, so the old data is only in the data directories: {error.message}"
+            return _without_snapshot(run, error.message)
         self.state.backup = str(path)
         self.state.saved_revision = best.etcd.revision
         return f"saved {human_bytes(size)} from node {best.node_id} in {path}"
@@ -713,6 +722,16 @@ class EtcdRestore(Runbook):
             lines.append(f"  warning:   {never_start(data['left_out'])}")
         lines.append(Labelled("  next:      ", Advice("take a new backup", Command("backup save", FILE))))
         return lines
+
+
+def _without_snapshot(run: Run, why: str) -> str:
+    """Return the summary of a step `snapshot` that has saved nothing.
+
+    Raises:
+        CtlError: `refused`, unless the operator has overridden the rule `old-data-saved`.
+    """
+    enforce(run.overridden([old_data_saved(f"no snapshot could be saved: {why}", holds=False)]), "replace the data")
+    return f"no snapshot could be saved, so the old data is only in the data directories: {why}"
 
 
 def _latest_revision(run: Run, observed: Observation) -> int:

@@ -18,7 +18,16 @@ import msgspec
 
 from raftctl.advice import Advice, Hint
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
-from raftctl.checks.etcd.restore import best_copy, etcdutl_rules, left_out_stopped, members_known, quorum_lost, same_cluster
+from raftctl.checks.etcd.restore import (
+    OLD_DATA_SAVED,
+    best_copy,
+    etcdutl_rules,
+    left_out_stopped,
+    members_known,
+    old_data_saved,
+    quorum_lost,
+    same_cluster,
+)
 from raftctl.checks.etcd.revision import highest_revision
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown, warning
 from raftctl.checks.member_rules import no_lock
@@ -104,6 +113,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
         old_id: The id of the cluster that is replaced; empty if it has never answered.
         known_revision: The highest revision of that cluster that the plan has polled, or the context has recorded.
         had_quorum: Whether the plan saw a cluster that accepts writes.
+        promises_snapshot: Whether the plan names a member whose data it saves first.
         token: The cluster token, from which etcd derives the ids of the new cluster.
         retired: The name that the old data gets.
         load_bytes: The space that the new data takes on each member.
@@ -122,6 +132,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
     old_id: str = ""
     known_revision: int | None = None
     had_quorum: bool = True
+    promises_snapshot: bool = False
     token: str = ""
     retired: str = ""
     load_bytes: int = 0
@@ -195,7 +206,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     return Plan(
         what=f"restore cluster {cluster} from {source}",
         findings=findings,
-        steps=_sentences(params, observed, state, machines),
+        steps=_sentences(params, observed, state, machines, session.flags.override),
         notes=[*_losses(params, observed), *_cautions(params, session, observed, state)],
         state=state,
     )
@@ -230,6 +241,7 @@ def _first_state(
         old_id=session.etcd.identity.id,
         known_revision=known_revision,
         had_quorum=observed.quorum.reached,
+        promises_snapshot=best_copy(observed) is not None,
         token=secrets.token_hex(8),
         retired=time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
         load_bytes=_database_bytes(params, observed) + 2 * LOG_BYTES,  # a running member keeps a second log file ready
@@ -246,7 +258,11 @@ def _new_revision(params: EtcdRestoreParams, known_revision: int, earlier: Seque
 
 
 def _sentences(
-    params: EtcdRestoreParams, observed: Observation, state: EtcdRestoreState, machines: Sequence[Machine]
+    params: EtcdRestoreParams,
+    observed: Observation,
+    state: EtcdRestoreState,
+    machines: Sequence[Machine],
+    overrides: Sequence[str],
 ) -> list[Hint]:
     """Return the steps as the plan lists them."""
     file = params.file
@@ -255,6 +271,8 @@ def _sentences(
         save = f"save a snapshot of node {best.node_id} in the directory of the journal"
     else:
         save = "save a snapshot if a member answers by then"
+    if file and OLD_DATA_SAVED in overrides:
+        save += ", and continue even if that fails"
 
     if file:
         prepare = f"prepare the new data of {node_list(nodes)} from {file.path} (revision {file.revision})"
@@ -283,7 +301,12 @@ def _source_rules(params: EtcdRestoreParams, observed: Observation) -> list[Find
     if file is None:
         return [quorum_lost(observed)]
     members = [*params.members.values(), *params.left_out.values(), *params.before.values()]
-    return [_snapshot_intact(file), same_cluster(_peer_urls(file.members), _peer_urls(members), params.own_urls)]
+    best = best_copy(observed)
+    return [
+        _snapshot_intact(file),
+        same_cluster(_peer_urls(file.members), _peer_urls(members), params.own_urls),
+        old_data_saved(f"the first step asks node {best.node_id}" if best else "no member answers", holds=True),
+    ]
 
 
 def _snapshot_intact(file: SnapshotFile) -> Finding:

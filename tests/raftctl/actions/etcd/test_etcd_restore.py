@@ -11,6 +11,7 @@ import shutil
 import struct
 import subprocess
 import tarfile
+from unittest import mock
 
 import msgspec
 import pytest
@@ -24,7 +25,8 @@ from raftctl.client.etcd.messages import Member
 from raftctl.cluster.observation import Observation
 from raftctl.config.reading import parse_toml
 from raftctl.errors import CtlError
-from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams
+from raftctl.runbook.etcd.restore import EtcdRestore
+from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams, EtcdRestoreState
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, static_pod
 
 PAGE = 512
@@ -185,3 +187,15 @@ def test_a_second_table_for_a_member_is_refused_with_a_hint():
 @pytest.mark.parametrize("line", ["", "cp.db --from-survivor"])
 def test_it_takes_either_a_file_or_a_survivor(raftctl, line):
     assert "either" in raftctl(f"--engine etcd -e http://127.0.0.1:1 backup restore {line}", code=2).err
+
+
+def test_a_promised_snapshot_is_not_skipped_if_the_members_fall_silent():
+    restore = EtcdRestore(mock.Mock(members={}, is_from_survivor=False))
+    run = mock.Mock(overridden=list, client=mock.Mock(observe=lambda **_: NOBODY))
+    save = restore.steps()[0].do
+    restore.state = EtcdRestoreState(promises_snapshot=False)
+    save(run)
+    restore.state = EtcdRestoreState(promises_snapshot=True)
+    with pytest.raises(CtlError) as refused:
+        save(run)
+    assert refused.value.rule_ids == ("old-data-saved",)

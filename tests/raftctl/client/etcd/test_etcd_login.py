@@ -37,9 +37,12 @@ class Member(grpc.GenericRpcHandler):
         self.login_error = login_error
         self.denial = denial
         self.logins = []
+        self.token = "token"
         self.limits_s = []
 
     def service(self, details):
+        if details.method.endswith("Snapshot"):
+            return grpc.unary_stream_rpc_method_handler(lambda request, call: iter([self.answer(request, call), b"rest"]))
         return grpc.unary_unary_rpc_method_handler(self.log_in if details.method.endswith("Authenticate") else self.answer)
 
     def log_in(self, request, call):
@@ -47,11 +50,13 @@ class Member(grpc.GenericRpcHandler):
         self.limits_s.append(call.time_remaining())
         if self.login_error:
             call.abort(grpc.StatusCode.UNKNOWN, f"etcdserver: {self.login_error}")
-        return encode({2: "token"})
+        return encode({2: self.token})
 
     def answer(self, _request, call):
         if self.denial and "token" not in dict(call.invocation_metadata()):
             call.abort(grpc.StatusCode.UNKNOWN, f"etcdserver: {self.denial}")
+        if dict(call.invocation_metadata()).get("token", self.token) != self.token:
+            call.abort(grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
         return b"reply"
 
 
@@ -88,6 +93,13 @@ def test_the_error_of_the_login_is_reported(serve, channels, login_error, denial
         with pytest.raises(CtlError) as failed:
             list(call(url, STATUS, within_s=LIMIT_S))
         assert failed.value.code == code
+
+
+def test_a_stream_logs_in_again_if_the_token_has_expired(serve, channels):
+    member = serve()
+    channels.read(member.url, STATUS, within_s=LIMIT_S)
+    member.token = "later"
+    assert list(channels.stream(member.url, "Maintenance/Snapshot", within_s=LIMIT_S)) == [b"reply", b"rest"]
 
 
 def test_a_member_that_is_cut_off_prevents_no_login_at_another(serve, channels):
