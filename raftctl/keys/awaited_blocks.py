@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import inspect
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -17,6 +17,7 @@ from raftctl.keys.registration import logger
 from raftctl.keys.store import Store
 
 _CANCEL_EVERY_S: Final = 0.01
+_STEPS: Final = (Awaitable, Iterator, AsyncGenerator)
 _lost_locks: Final[WeakKeyDictionary[asyncio.Task[Any], set[KeyLock]]] = WeakKeyDictionary()
 """The lost locks whose blocks a task has yet to leave. One cancellation ends them all, so that none ends the clean-up."""
 
@@ -82,13 +83,19 @@ def _update_running(tasks: set[asyncio.Task[Any]]) -> bool:
     return bool(tasks)
 
 
-def _find_tasks(step: Any) -> set[asyncio.Task[Any]]:
-    """Return the tasks that a cancellation of a task, a future or a coroutine would reach, including that task itself.
+def _find_tasks(task: asyncio.Task[Any]) -> set[asyncio.Task[Any]]:
+    """Return the tasks that a cancellation of a task would reach, including that task itself.
 
     `TaskGroup`, `gather` and `wait_for` pass on only the first cancellation, and asyncio has no public way to find their tasks.
     """
-    found = {step} if isinstance(step, asyncio.Task) else set()
-    return found.union(*map(_find_tasks, _find_awaited(step)))
+    seen: dict[int, object] = {}  # an awaitable may be unhashable, or refer to itself
+    steps: list[object] = [task]
+    while steps:
+        step = steps.pop()
+        if id(step) not in seen:
+            seen[id(step)] = step
+            steps.extend(_find_awaited(step))
+    return {step for step in seen.values() if isinstance(step, asyncio.Task)}
 
 
 def _find_awaited(step: Any) -> Iterable[object]:
@@ -97,10 +104,27 @@ def _find_awaited(step: Any) -> Iterable[object]:
         return [step.get_coro(), getattr(step, "_fut_waiter", None)]
     if asyncio.isfuture(step):
         return getattr(step, "_children", ())  # of `gather`
-    if not inspect.iscoroutine(step) or step.cr_frame is None:  # perhaps the step of an `asynccontextmanager`
-        return [generator.ag_await for generator in gc.get_referents(step) if inspect.isasyncgen(generator)]
+    if inspect.isasyncgen(step):
+        return [step.ag_await]
+    if inspect.isgenerator(step) and step.gi_yieldfrom is not None:
+        return [step.gi_yieldfrom]
+    if not inspect.iscoroutine(step):
+        return _find_wrapped(step)
+    if step.cr_frame is None:
+        return ()
     if step.cr_code is asyncio.TaskGroup.__aexit__.__code__:
         return getattr(step.cr_frame.f_locals["self"], "_tasks", None) or ()
     if step.cr_code is asyncio.tasks.wait_for.__code__:
         return [step.cr_frame.f_locals.get("fut")]
     return [step.cr_await]
+
+
+def _find_wrapped(wrapper: object) -> list[object]:
+    """Return the steps that a wrapper refers to, such as the result of `__await__` or `anext`.
+
+    A future is left out, because the wrapper may merely know it. The task itself names the future that it waits for.
+    """
+    referents = gc.get_referents(wrapper)
+    if hasattr(wrapper, "__dict__"):
+        referents.extend(vars(wrapper).values())
+    return [one for one in referents if isinstance(one, _STEPS) and not asyncio.isfuture(one)]

@@ -366,7 +366,54 @@ async def in_group(work):
         pass
 
 
+class Delegating:
+    def __init__(self, work):
+        self.work = work
+
+    def __await__(self):
+        return self.work.__await__()
+
+
+class Yielding(Delegating):
+    def __await__(self):
+        return (yield from self.work.__await__())
+
+
+class Stepping(Delegating):
+    def __await__(self):
+        steps = self.work.__await__()
+        awaited = next(steps)
+        while True:
+            try:
+                yield awaited
+            except asyncio.CancelledError as error:
+                awaited = steps.throw(error)
+            else:
+                awaited = next(steps)
+
+
+class Iterating(Delegating):
+    def __await__(self):
+        self.steps = self.work.__await__()
+        return self
+
+    def __next__(self):
+        return next(self.steps)
+
+    def throw(self, *error):
+        return self.steps.throw(*error)
+
+
+async def generate_after(work):
+    yield await work
+
+
 WAYS_TO_AWAIT = {
+    "a group behind __await__": lambda work: Delegating(in_group(work)),
+    "a group behind a generator": lambda work: Yielding(in_group(work)),
+    "a group behind a loop": lambda work: Stepping(in_group(work)),
+    "a group behind an iterator": lambda work: Iterating(in_group(work)),
+    "a group behind anext": lambda work: anext(generate_after(in_group(work)), None),
     "gather": lambda work: asyncio.gather(work, asyncio.Event().wait()),
     "wait_for": lambda work: asyncio.wait_for(work, HOUR),
     "a group in a context manager": in_group,
