@@ -429,6 +429,8 @@ class Holder:
             False if the cluster had taken the lock away while this holder still relied on it.
         """
         self.is_over = True
+        if self.is_inherited:  # under gevent, the parent's renewals and waits go on in a forked child
+            return True
         try:
             was_holder = await self._style.result(self._shared.lock_release(self.name, self.owner))
         except RaftError:  # the lock or the place in the queue expires by itself

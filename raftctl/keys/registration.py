@@ -35,7 +35,7 @@ class Registration(Lease):
         """No error ends the attempts, because another node may answer differently, or a credential may be replaced."""
         is_reported = False
         await self._sleep_until(self.renewed_at + self._renew_every_s)
-        while not self._is_stopped:
+        while not (self._is_stopped or self.is_inherited):  # a fork may have come during `begin`
             sent_at = lease.now()
             try:
                 await self._refresh()

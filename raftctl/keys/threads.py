@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import signal
 import ssl
 import threading
@@ -79,6 +80,7 @@ def _interruptible(interrupt: Callable[[], None]) -> contextlib.AbstractContextM
 
 class _Task:
     def __init__(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        self._pid = os.getpid()
         self._lock = threading.Lock()
         self._is_cancelled = False
         self._interrupt: Callable[[], None] | None = None
@@ -102,13 +104,16 @@ class _Task:
             self._set_interrupt(None)
 
     def _set_interrupt(self, interrupt: Callable[[], None] | None) -> None:
+        if os.getpid() != self._pid:
+            # A fork copies no thread, but it does copy gevent's greenlets. The copy must neither go on nor clean up.
+            threading.Event().wait()
         with self._lock:
             if self._is_cancelled:
                 raise Cancelled
             self._interrupt = interrupt
 
     def cancel(self) -> None:
-        if not self._thread.is_alive():  # as in a forked child, which must not shut down its parent's socket
+        if os.getpid() != self._pid:  # a forked child must not shut down its parent's socket
             return
         with self._lock:
             if self._interrupt is not None and not self._is_cancelled:

@@ -364,6 +364,16 @@ with shared.lock("nightly", ttl_s=60) as lock:
     except LockBusy:
         print("busy")
 """
+FORKED_GREENLETS = """
+import time
+with shared.lock("nightly", ttl_s=4) as lock:
+    if os.fork() == 0:
+        sys.stderr = open(os.devnull, 'w')  # `threading` complains when a greenlet of the parent ends
+        time.sleep(2)  # the copy of the renewing greenlet wakes after 1 s
+        os._exit(0)
+    os.wait()
+    print(lock.inspect().token == lock.token)
+"""
 GREENLETS = """
 import gevent
 def work():
@@ -386,6 +396,12 @@ async def run(program: str, url: str, first: str = "") -> str:
 async def test_a_forked_child_has_its_own_session_and_not_its_parents_lock(start):
     _, (url,) = await start()
     assert "False 2\nTrue 3\nbusy\n" == await run(FORK, url)
+
+
+@pytest.mark.full
+async def test_a_forked_child_does_not_release_its_parents_lock_in_gevent(start):
+    _, (url,) = await start()
+    assert "True\n" == await run(FORKED_GREENLETS, url, "from gevent import monkey; monkey.patch_all()")
 
 
 @pytest.mark.full

@@ -31,6 +31,7 @@ from raftctl.keys import (
 from tests.certificates import Authority
 from tests.management.fakes import FakeNode
 from tests.polling import DEADLINE_S
+from tests.raftctl.fake_cluster import log_id
 
 HEAD = b'HTTP/1.1 200 OK\r\nx-raft-node: 1\r\netag: "7"\r\nset-cookie: a=b\r\n'
 FOUND = HEAD + b"content-length: 1\r\n\r\nv"
@@ -352,3 +353,40 @@ async def test_a_program_forks_and_changes_loops_without_loading_the_server(serv
     ran = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "", "")
     assert len({*server.writers}) == len(server.heads) >= 4
+
+
+FORKED_GREENLETS = """
+from gevent import monkey
+monkey.patch_all()
+import json, os, time
+from raftctl.client.http_types import Reply
+from raftctl.client.connections import Transport
+from raftctl.keys import Keys
+
+sent = []
+
+def send(_transport, attempt, _waiting):
+    sent.append(attempt.method)
+    if attempt.method == "PATCH" and FAILS:
+        return Reply(503, {"x-raft-node": "1"}, b'{"code": "no_leader"}')
+    return Reply(200, {"x-raft-node": "1"}, json.dumps({"log_id": LOG_ID, "revision": 7}).encode())
+
+Transport.send = send
+with Keys("http://127.0.0.1:1").register("k", "v", ttl_s=1):
+    while "PATCH" not in sent:
+        time.sleep(0.01)
+    if os.fork() == 0:
+        sent.clear()
+        time.sleep(0.5)
+        print(sent, flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fails", [False, True], ids=["between renewals", "between attempts"])
+def test_a_forked_child_renews_nothing_under_gevent(fails):
+    command = [sys.executable, "-c", f"FAILS = {fails}; LOG_ID = {log_id(7)}{FORKED_GREENLETS}"]
+    ran = subprocess.run(command, capture_output=True, text=True, check=False, timeout=DEADLINE_S)
+    assert (ran.returncode, ran.stdout, "Traceback" in ran.stderr) == (0, "[]\n", False), ran.stderr
