@@ -9,7 +9,7 @@ import pytest
 
 from raft_engine import BEFORE_LOG
 from raft_engine.errors import Damaged
-from raft_engine.recipes.stored.state import CLUSTER
+from tests.recipes.golden import stored
 
 SOURCE = """
 from dataclasses import dataclass, field
@@ -37,7 +37,7 @@ TUPLE = "class Job(NamedTuple): name: str"
 
 @pytest.fixture
 def restored(monkeypatch):
-    """Return a function that stores two jobs with one definition of `Job`, and reads them with another."""
+    """Return a function that reads two jobs, which were stored with another definition of `Job`."""
 
     def load(definition):
         monkeypatch.setitem(sys.modules, "jobs", module := types.ModuleType("jobs"))
@@ -45,11 +45,7 @@ def restored(monkeypatch):
         return module
 
     def restore(before, after, version):
-        module = load(before)
-        old = module.Jobs()
-        old.jobs = [getattr(module, "Special", module.Job)(name=name) for name in "ab"]
-        old.raft_versions[CLUSTER] = version
-        chunks = [*old.snapshot()]
+        chunks = [stored.states(f"v{version}/jobs")[before]]
         new = load(after).Jobs()
         new.restore(chunks, BEFORE_LOG)
         assert [*new.snapshot()]

@@ -25,6 +25,7 @@ from raft_engine.recipes.values.exact import NESTING_MAX
 from raft_engine.recipes.versions.admission import entry_for
 from raft_engine.testing.drawn_arguments import draw
 from raft_engine.testing.replicated import check_replicated, in_memory
+from tests.recipes.golden import stored
 from tests.recipes.nodes import Node
 from tests.service.services import Services
 
@@ -327,7 +328,8 @@ def test_a_view_of_a_dict_is_copied_without_the_machine_that_it_refers_to():
     assert shop.look(lambda state: state is owner)
 
 
-def test_a_later_version_of_the_class_reads_the_state():
+@pytest.mark.parametrize("version", [3, 5])
+def test_a_later_version_of_the_class_reads_the_state(version):
     @dataclasses.dataclass
     class Purchase:
         item: str
@@ -336,17 +338,19 @@ def test_a_later_version_of_the_class_reads_the_state():
     def later(**annotations):
         return type("Later", (Replicated,), {"__annotations__": annotations, "added": 7, "__module__": "elsewhere"})
 
-    node = Node(Shop)
-    node.call("order", name="pears")
-    node.call("order", name="figs")
-    shop = node.restart(later(orders=list[Purchase], waiting=dict[str, float], added=int))
+    writer = in_memory(Shop)
+    writer.order("pears")
+    writer.order("figs")
+    chunks = [stored.state("v3/orders")] if version == 3 else [*writer.snapshot()]
+    shop = later(orders=list[Purchase], waiting=dict[str, float], added=int)()
+    shop.restore(chunks, BEFORE_LOG)
     assert ([Purchase("pears"), Purchase("figs")], "{'pears': 1.0, 'figs': 1.0}", 7) == (
         shop.orders,
         repr(shop.waiting),
         shop.added,
     )
     with pytest.raises(Damaged, match=r"waiting: .* another name"):
-        node.restart(later(waiting=list[str]))
+        later(waiting=list[str])().restore(chunks, BEFORE_LOG)
 
 
 class OwnNames:

@@ -10,9 +10,9 @@ import pytest
 from raft_engine import NotYetSupported, Rejected, prepare_deploy
 from raft_engine.recipes import deploying
 from raft_engine.recipes.definition.calls import UnknownCall
-from raft_engine.recipes.versions import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
+from tests.recipes.golden import stored
 from tests.recipes.versions import REFUND, TEMPLATE, version
 
 DECLARED = ("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")
@@ -123,14 +123,17 @@ def test_a_function_that_leaves_an_attribute_alone_stops_no_node(shop):
 
 
 @pytest.mark.parametrize("effect", ["number(self)"])
-@pytest.mark.parametrize(("recipes", "is_stored", "warns"), [(4, False, True), (4, True, False), (5, False, False)])
-def test_an_earlier_snapshot_warns_of_a_counter_that_it_lacks(shop, recipes, is_stored, warns, monkeypatch, caplog):
-    monkeypatch.setattr(announcing, "RECIPES_VERSION", recipes)
-    cluster = MemoryCluster({1: shop.New})
-    if is_stored:
-        cluster.client(shop.New).place()
-    cluster.restarted(shop.New, cluster.snapshot(1))
+@pytest.mark.parametrize(("name", "warns"), [("v4/uncounted", True), ("v4/counted", False)])
+def test_an_earlier_snapshot_warns_of_a_counter_that_it_lacks(shop, name, warns, caplog):
+    stored.restored(shop.New, name)
     assert warns == ("New._number begins again" in caplog.text)
+
+
+@pytest.mark.parametrize("effect", ["number(self)"])
+def test_a_present_snapshot_may_lack_an_unused_counter(shop, caplog):
+    cluster = MemoryCluster({1: shop.New})
+    cluster.restarted(shop.New, cluster.snapshot(1))
+    assert [] == caplog.messages
 
 
 @pytest.mark.slow
@@ -172,17 +175,9 @@ def test_a_command_waits_if_its_versions_store_the_effect_in_different_attribute
         book(cluster, old)
 
 
-def test_version_4_keeps_its_rules(monkeypatch, caplog):
-    monkeypatch.setattr(announcing, "RECIPES_VERSION", 4)
-    old, new = version(), version(*DECLARED)
-    cluster = MemoryCluster({1: new.Served, 2: new.Served})
-    book(cluster, old)
-    cluster.restart(2, old.Served, None)
+def test_an_entry_of_version_4_only_warns_of_an_attribute_that_the_node_lacks(caplog):
+    assert ["1A"] == [*stored.replayed(version().Served, "v4/receipts").by_seat]
     assert "receipts" in caplog.text
-    with pytest.raises(NotYetSupported, match=r"book changes the attribute receipts.* yet on node 2"):
-        book(cluster, old)
-    with pytest.raises(NotYetSupported, match="later raft_engine"):
-        prepare_deploy(cluster.client(new.Served), old.Served)
 
 
 def test_edited_code_warns_once_if_it_applies_earlier_entries(tmp_path, monkeypatch, caplog):

@@ -15,9 +15,9 @@ from raft_engine.api.call_style import AWAITED
 from raft_engine.api.exactly_once import OPEN, write_data
 from raft_engine.recipes import LockInfo
 from raft_engine.recipes.locks import Holder
-from raft_engine.recipes.versions import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, in_memory
+from tests.recipes.golden import stored
 
 
 @pytest.fixture
@@ -227,9 +227,11 @@ def test_a_holder_counts_the_time_for_which_its_machine_was_suspended(monkeypatc
     assert not holder.is_held
 
 
-@pytest.mark.parametrize(("version", "kept"), [(4, ["dead", "alive", "wanted"]), (5, ["alive", "wanted"])])
-def test_an_expired_lock_that_nobody_waits_for_leaves_the_state(monkeypatch, version, kept):
-    monkeypatch.setattr(announcing, "RECIPES_VERSION", version)
+def test_a_time_note_of_version_4_leaves_an_expired_lock():
+    assert ["dead", "alive", "wanted"] == [*stored.replayed(Shared, "v4/expired-locks").locks]
+
+
+def test_an_expired_lock_that_nobody_waits_for_leaves_the_state():
     cluster = MemoryCluster({1: Shared, 2: Shared})
     shared = cluster.client(Shared)
     for name, ttl_ms in (("dead", 3000), ("alive", 3001), ("wanted", 3000)):
@@ -237,7 +239,7 @@ def test_an_expired_lock_that_nobody_waits_for_leaves_the_state(monkeypatch, ver
     shared._lock_wait("dead", "dead.1", 3000, 0)
     shared._lock_wait("wanted", "waiter.1", 60_000, 0)
     pass_time(cluster, 3)
-    assert kept == [*cluster.nodes[2].locks]
+    assert ["alive", "wanted"] == [*cluster.nodes[2].locks]
 
 
 def test_an_old_result_is_forgotten_but_its_write_is_not(cluster):

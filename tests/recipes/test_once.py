@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-from pathlib import Path
 
 import pytest
 from msgspec import ValidationError
@@ -18,7 +17,7 @@ from raft_engine.recipes.versions import announcing
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
 from tests.core.builder import at, entry
 from tests.polling import DEADLINE_S
-from tests.recipes.golden import make_states
+from tests.recipes.golden import make_states, stored
 from tests.service.services import Services
 
 
@@ -215,14 +214,12 @@ def test_how_calls_are_batched_and_when_a_node_is_restored_makes_no_difference(s
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_the_state_of_each_version_is_read_and_written_unchanged(version):
-    """Members of both versions compare their states while a cluster is upgraded."""
-    golden = (Path(__file__).parent / "golden" / f"shared-{version}.state").read_bytes()
-    read, made = Shared(), Shared()
-    read.restore(iter([golden]), at(1, 99))
+def test_the_states_of_versions_1_and_2_equal_a_replay_of_their_logs(version):
+    read, made = stored.restored(Shared, f"shared-{version}").raft_state, Shared()
     make_states.fill(made, version)
-    assert [golden] == [*read.raft_content()] == [*made.raft_content()]
-    assert (version == 2) == read.has_sessions
+    assert made.raft_state.values() == read.values()
+    assert made.raft_state.sessions.to_bytes() == read.sessions.to_bytes()
+    assert (version == 2) == bool(len(read.sessions))
 
 
 async def test_a_session_that_cannot_be_opened_reports_its_cause_and_no_unknown_outcome():

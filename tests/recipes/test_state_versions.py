@@ -11,8 +11,9 @@ import pytest
 from raft_engine.recipes.versions import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from tests.core.builder import at, entry
-from tests.recipes.golden import make_rollback, make_theatre
+from tests.recipes.golden import make_rollback, make_theatre, stored
 from tests.recipes.golden.make_shops import made, path_of
+from tests.recipes.golden.plain_calls import diary
 from tests.recipes.golden.shop import Fatal, Order, Shop, Unreadable
 from tests.recipes.nodes import Node
 
@@ -38,11 +39,6 @@ def test_a_state_that_does_not_fit_its_annotations_is_read(version):
     assert (Order("a", Decimal("1.50")), version) == (state.ordered["a"], state.raft_versions[-1])
 
 
-@pytest.mark.parametrize("cls", [Shop, Unreadable])
-def test_version_3_is_written_unchanged(cls):
-    assert path_of(cls, 3).read_bytes() == b"".join(made(cls, 3).snapshot()) == b"".join(golden(cls, 3).snapshot())
-
-
 def test_version_5_begins_with_the_last_member(monkeypatch):
     with monkeypatch.context() as earlier:
         earlier.setattr(announcing, "RECIPES_VERSION", 4)
@@ -52,13 +48,6 @@ def test_version_5_begins_with_the_last_member(monkeypatch):
             cluster.write(due[0])
         assert {version} == {machine.raft_state.version for machine in cluster.nodes.values()}
         assert version == cluster.snapshot(1)[1][0][1] == cluster.restarted(Shop, cluster.snapshot(1)).raft_state.version
-
-
-def test_version_4_is_written_unchanged_and_read(monkeypatch):
-    monkeypatch.setattr(announcing, "RECIPES_VERSION", 4)
-    cluster, log, state = make_theatre.made(), make_theatre.LOG.read_bytes(), make_theatre.STATE.read_bytes()
-    assert log == msgspec.msgpack.encode([entry.data for entry in cluster.log])
-    assert state == b"".join(cluster.snapshot(1)[1])
 
 
 def test_the_golden_log_and_state_of_version_4_give_the_same_state():
@@ -94,12 +83,10 @@ def test_a_node_takes_a_snapshot_when_version_4_begins_only_if_it_has_applied_co
         assert bool(calls) == cluster.nodes[1].raft_state.wants_snapshot
 
 
-def test_until_all_members_know_version_3_digests_and_snapshots_are_those_of_version_2():
-    shop, written = made(Shop, 2), path_of(Shop, 2).read_bytes()
-    assert written == b"".join(shop.raft_content())
-    both = msgspec.msgpack.decode(b"".join(shop.snapshot()))
-    assert both.pop("-exact")
-    assert msgspec.msgpack.decode(written) == both
+def test_a_snapshot_of_version_2_with_the_exact_form_keeps_the_order_of_dicts():
+    shop = stored.restored(Shop, "v2/shop-with-exact")
+    assert made(Shop, 2).raft_state.values() == shop.raft_state.values()
+    assert (["pears", "apples"], False) == ([*shop.waiting], shop.raft_state.is_exact)
 
 
 @pytest.mark.slow
@@ -128,7 +115,11 @@ def test_empty_names_stay_until_all_members_know_version_3():
     assert {"seen": set()} == node.machine.sets
 
 
-def test_a_state_that_version_2_cannot_hold_has_snapshots_before_version_3():
-    node = Node(Fatal, is_exact=False)
-    node.call("refuse")
-    assert [2**64] == [*node.restart().recent]
+def test_a_state_that_version_2_could_not_hold_is_read():
+    assert [2**64] == [*stored.restored(Fatal, "v2/fatal").recent]
+
+
+def test_the_golden_log_and_state_with_plain_calls_give_the_same_state():
+    replayed = stored.replayed(diary, "v5/plain-calls")
+    assert stored.state("v5/plain-calls") == b"".join(replayed.snapshot())
+    assert [*replayed.raft_content()] == [*stored.restored(diary, "v5/plain-calls").raft_content()]

@@ -13,7 +13,7 @@ from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.recipes.versions.admission import entry_for
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
-from tests.recipes.nodes import Node
+from tests.recipes.golden import stored
 from tests.recipes.versions import ALLOWED, RECORDS, USES, version
 
 FIELD, MEMBER, ATTRIBUTE = (ALLOWED[row][0] for row in ("a new field", "a new enum value", "a new attribute"))
@@ -185,10 +185,8 @@ def test_an_alias_settles_a_rename_that_is_ambiguous():
 
 
 def test_a_state_of_version_3_keeps_shared_objects_when_its_classes_are_renamed():
-    node = Node(version().Served)
-    node.call("book", booking={"seat": "1A"})
     new = version(RENAME, ("Visit", "Stay"))
-    state = node.restart(new.Served)
+    state = stored.restored(new.Served, "v3/booked")
     assert state.by_seat["1A"] is state.visits[0].booking
     assert (new.Reservation, new.Stay) == (type(state.by_seat["1A"]), type(state.visits[0]))
 
@@ -240,13 +238,9 @@ def test_the_program_changes_with_a_field_but_not_with_the_name_of_the_class_or_
 
 
 def test_data_from_before_version_4_is_not_reset_to_a_first_value():
-    old = version()
-    node = Node(old.Served)
-    node.call("reserve", seat="1A")
-    node.machine.price = 5
     cluster = MemoryCluster({})
-    cluster.log = [None] * node.index
-    cluster.restart(1, version(("= 1000", "= 1200")).Served, (node.index, [*node.machine.snapshot()]))
+    cluster.log = [None] * 2
+    cluster.restart(1, version(("= 1000", "= 1200")).Served, (2, [stored.state("v3/repriced")]))
     assert cluster.nodes[1].raft_state.is_recorded
     assert (5, ["1A"]) == (cluster.nodes[1].price, [*cluster.nodes[1].by_seat])
 

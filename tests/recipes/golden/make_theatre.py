@@ -13,10 +13,10 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import msgspec
-from raft_engine.recipes.codec import Request
 
 from raft_engine import Shared, command
 from raft_engine.api.exactly_once import OPEN, write_data
+from raft_engine.recipes.calling.codec import Request
 from raft_engine.testing.memory_cluster import MemoryCluster
 
 LOG, STATE = (Path(__file__).parent / "v4" / name for name in ("theatre.entries", "theatre.state"))
