@@ -357,13 +357,9 @@ class WaitTimeout(RaftError):
 class LockLost(RaftError):
     """The lock could not be renewed in time, or was revoked. Another process may hold it."""
 
-    __module__ = "raft_engine.recipes.locks"  # see recipes/released_paths.py
-
 
 class LockBusy(RaftError):
     """The lock did not become free within `wait_s`."""
-
-    __module__ = "raft_engine.recipes.locks"  # see recipes/released_paths.py
 
 
 class Fatal(RaftError):

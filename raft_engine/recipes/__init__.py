@@ -2,9 +2,7 @@
 machines written as classes.
 """
 
-from raft_engine.common.moved_modules import keep_released_paths
 from raft_engine.errors import LockBusy, LockLost
-from raft_engine.recipes import released_paths
 from raft_engine.recipes.calling.clock import reset_time
 from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.deploying import prepare_deploy
@@ -32,5 +30,3 @@ __all__ = [
     "watch",
     "while_leading",
 ]
-
-keep_released_paths(released_paths.PRESENT_BY_RELEASED)

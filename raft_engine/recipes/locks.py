@@ -60,9 +60,7 @@ from typing import Any, Final, NamedTuple, Self, cast
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.system.forks import PerProcess
-from raft_engine.errors import LockBusy as LockBusy  # noqa: PLC0414 (a released import path)
-from raft_engine.errors import LockLost as LockLost  # noqa: PLC0414
-from raft_engine.errors import OutcomeUnknown, RaftError, Refused
+from raft_engine.errors import LockBusy, LockLost, OutcomeUnknown, RaftError, Refused
 from raft_engine.recipes.calling.leaving import ENDING, UNRELEASED, withdraw
 from raft_engine.recipes.calling.waiting import RETRY_S, Place, Watch, Watcher, deadline_after, ttl_in_ms
 from raft_engine.recipes.definition.calls import NotYetSupported

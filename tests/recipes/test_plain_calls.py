@@ -8,8 +8,8 @@ import functools
 import pytest
 
 from raft_engine import Shared, command
+from raft_engine.errors import LockLost
 from raft_engine.recipes.calling.codec import Request, decode_any_call
-from raft_engine.recipes.locks import LockLost
 from raft_engine.recipes.stored.state import CALLS, TRACKED
 from raft_engine.recipes.versions.admission import PlainOnly
 from raft_engine.recipes.versions.announcing import REPORT, Report, due_entries, entry_of

@@ -35,8 +35,6 @@ T = TypeVar("T")
 class OverdueError(Exception):
     """The cluster has not answered within `GRACE_S` after a deadline."""
 
-    __module__ = "raft_engine.recipes.waiting"  # see released_paths.py
-
 
 async def soon_after(deadline: float, style: Style, request: Coroutine[Any, Any, T]) -> T:
     """Return the result of a request, but wait at most until `GRACE_S` after `deadline`.

@@ -32,18 +32,26 @@ from raft_engine.types.reply import Reply
 OTHER_VERSION: Final = "the call is from another version of the application"
 PLAIN_VERSION: Final = 3
 """The last version of the recipes that encodes calls in the plain form."""
+_STORED_ORIGINS: Final = {
+    "raft_engine.errors:LockBusy": "raft_engine.recipes.locks:LockBusy",
+    "raft_engine.errors:LockLost": "raft_engine.recipes.locks:LockLost",
+    "raft_engine.recipes.calling.waiting:OverdueError": "raft_engine.recipes.waiting:OverdueError",
+    "raft_engine.recipes.definition.calls:NoSuchCall": "raft_engine.recipes.calls:NoSuchCall",
+    "raft_engine.recipes.definition.calls:NotYetSupported": "raft_engine.recipes.calls:NotYetSupported",
+    "raft_engine.recipes.definition.calls:UnknownCall": "raft_engine.recipes.calls:UnknownCall",
+    "raft_engine.recipes.values.exact:CannotKeep": "raft_engine.recipes.exact:CannotKeep",
+    "raft_engine.recipes.versions.replaying:MissingAttribute": "raft_engine.recipes.replaying:MissingAttribute",
+}
+"""The names under which sessions store and replies send these errors, by the present name of each class."""
+_PRESENT_ORIGINS: Final = {stored: present for present, stored in _STORED_ORIGINS.items()}
 
 
 class NotYetSupported(RaftError):
     """A member runs another version, and could not carry out the call exactly. Nothing was done."""
 
-    __module__ = "raft_engine.recipes.calls"  # see released_paths.py
-
 
 class NoSuchCall(NotYetSupported, Rejected):
     """No member has this command or query, or accepts these arguments. Nothing was done."""
-
-    __module__ = "raft_engine.recipes.calls"  # see released_paths.py
 
 
 class NotPlain(NotYetSupported, TypeError, OverflowError):
@@ -52,13 +60,10 @@ class NotPlain(NotYetSupported, TypeError, OverflowError):
     Programs of 0.3.0 catch this error as one of the built-in classes.
     """
 
-    __module__ = "raft_engine.recipes.calls"  # see released_paths.py
-
 
 class UnknownCall(RaftError):
     """A log entry was written by a version of the application that has different commands."""
 
-    __module__ = "raft_engine.recipes.calls"  # see released_paths.py
     hint = (
         "if the other nodes already run this node's version, let the leader send its snapshot instead of that entry: "
         "run `raftctl purge-log --all --snapshot --upto snapshot`, and then a new `raftctl rejoin-node` for this node; "
@@ -333,7 +338,8 @@ class Method(Generic[P, R]):
         """
         name = reply.error
         text = reply.text
-        module, _, qualified_name = reply.origin.partition(":")  # such as `shop:Cart.Full`, or empty
+        origin = _PRESENT_ORIGINS.get(reply.origin, reply.origin)  # such as `shop:Cart.Full`, or empty
+        module, _, qualified_name = origin.partition(":")
         loaded_type = _loaded_object(module, qualified_name)
         is_outcome_unknown_by_name = not module and name == OutcomeUnknown.__name__
         if loaded_type is OutcomeUnknown or is_outcome_unknown_by_name:
@@ -509,8 +515,9 @@ def as_reply(outcome: Reply | Failure) -> Reply:
 
 
 def origin_of(error: Exception) -> str:
-    """Return `module:name` of an exception's type."""
-    return f"{type(error).__module__}:{type(error).__qualname__}"
+    """Return `module:name` of an exception's type, as it is stored and sent."""
+    origin = f"{type(error).__module__}:{type(error).__qualname__}"
+    return _STORED_ORIGINS.get(origin, origin)
 
 
 def reply_to_command(result: object) -> Reply:

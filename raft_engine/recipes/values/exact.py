@@ -112,8 +112,6 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class CannotKeep(TypeError):
     """A value of this type cannot be part of a replicated state."""
 
-    __module__ = "raft_engine.recipes.exact"  # sessions store this name, and earlier releases look it up
-
     value: object = None
     """The value that was refused, which may be a part of a larger value."""
 

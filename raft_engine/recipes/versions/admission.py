@@ -52,8 +52,6 @@ _decode_raw: Final = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decod
 class PlainOnly(NotYetSupported):
     """Some member reads only plain calls, or the cluster keeps them, so the caller must send the plain form."""
 
-    __module__ = "raft_engine.recipes.admission"  # see released_paths.py
-
 
 def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
     """Return the data of the log entry for a command (with or without a session), or for `OPEN`.

@@ -29,8 +29,6 @@ logger = logging.getLogger("raft_engine.recipes")
 class MissingAttribute(UnknownCall):
     """An entry may change an attribute that this version of the class lacks."""
 
-    __module__ = "raft_engine.recipes.replaying"  # see released_paths.py
-
 
 def may_fail_from_start(state: State, members: Collection[int]) -> bool:
     """Return whether the log may have entries of a former version that this version or the prepared one cannot apply."""
