@@ -99,6 +99,8 @@ class Session:
         """The context that was derived from a cluster's directory, if the command uses one."""
         self._first_seen: Observation | None = None
         """The first observation, which shows the members before the command has changed them."""
+        self._typed_name: str | None = None
+        """The cluster's name, once a person has typed it. A further question of the command then needs only a yes."""
         self.node_of_run: int | None = None
         """The node that the run of `members_before_run` is about. It is the only member that the run can have removed."""
         self.members_before_run: Mapping[str, str] = {}
@@ -506,19 +508,24 @@ class Session:
         else:
             self.output.note(part)
 
-    def confirm(self, tier: Tier, question: str, cluster: str) -> None:
-        """Return if the action is confirmed.
+    def confirm(self, tier: Tier, question: str, cluster: str) -> bool:
+        """Get an action confirmed, and return whether a person was asked. For a plan, call `confirm_plans`.
 
         Raises:
             CtlError: The operator declines, or cannot be asked. In the second case, the error gets a second try.
         """
+        if tier is Tier.SEVERE and cluster == self._typed_name:
+            tier = Tier.MODERATE
         try:
             with self.deadline.paused():
-                confirm(self.settings, self.output, tier, question, cluster)
+                was_asked = confirm(self.settings, self.output, tier, question, cluster)
         except CtlError as error:
             if error.code == "confirmation_needed" and not self.output.second_try:
                 self.add_second_try("to confirm", tier, cluster)
             raise
+        if was_asked and tier is Tier.SEVERE:
+            self._typed_name = cluster
+        return was_asked
 
     def add_second_try(self, purpose: str, tier: Tier, cluster: str, **options: object) -> None:
         """Advise the typed command with further options, and with the confirmation that it then needs.

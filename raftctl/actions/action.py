@@ -8,7 +8,7 @@ plan saw is unchanged. `Action` is the plan of one request to a node.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -61,6 +61,12 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         steps: Sentences, which may name commands; shown by a dry run and before the question.
         has_work: False if the goal is known to be reached already.
         details: Further fields for `--dry-run -o json`.
+        again: Makes the plan for a later poll, with the same choices, such as the node. Every plan that needs a
+            confirmation has it, unless it `has_lasting_rules`. `plan_for` sets it.
+        has_lasting_rules: The rules judge only the command's input, and each write has a condition of its own.
+            So no time that passes can refuse the plan, or make it grow.
+        scope: A phrase for each action or cost that depends on the cluster's state, such as "deposing node 1". Ordinary
+            writes change no phrase. The plan has *grown* if `again` has a further phrase, warning or tier.
     """
 
     name: str
@@ -72,6 +78,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     steps: Sequence[Hint] = ()
     has_work: bool = True
     details: Mapping[str, object] = {}
+    again: Callable[[Observation], Plan] | None = None
+    has_lasting_rules: bool = False
+    scope: Sequence[str] = ()
 
     @property
     def would_change(self) -> bool:
@@ -147,6 +156,15 @@ class LeftOut(msgspec.Struct, frozen=True):
     why: str
     later: Command
     instead: Hint = ""
+
+
+P = TypeVar("P", bound=Plan)
+
+
+def plan_for(observed: Observation, plan: Callable[[Observation], P]) -> P:
+    """Return the plan for a poll. `plan` becomes its `again`, unless it has one that keeps its choices."""
+    made = plan(observed)
+    return made if made.again else msgspec.structs.replace(made, again=plan)
 
 
 def wait_s(session: Session) -> float:

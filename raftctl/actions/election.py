@@ -68,6 +68,7 @@ def elect_preferred(session: Session, observed: Observation, preferred: Preferen
         tier=Tier.MODERATE,
         send=send,
         findings=transfer_rules(observed, node),
+        again=lambda now: elect_preferred(session, now, preferred),
         steps=[preferred.comparison, f"the leader hands over to node {node}; writes pause for a moment"],
     )
 
@@ -131,8 +132,6 @@ def _campaign(session: Session, observed: Observation, node: int, *, pre_vote: b
     status = reachable_status(observed, node)
 
     def send() -> ActionReply:
-        if not pre_vote and observed.leader is None and is_interactive(session.settings):
-            _refuse_new_leader(observed, session.observe(), node)
         expect = expectation(status) if observed.leader is not None else None
         with _explaining_defeat(session, observed, node, is_forced=is_forced), explaining_blank(observed, status):
             return session.engine.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
@@ -143,6 +142,7 @@ def _campaign(session: Session, observed: Observation, node: int, *, pre_vote: b
             return f"node {node} leads term {candidate.term}"
         return None
 
+    leader = observed.leader_id or observed.silent_leader
     manner = "" if pre_vote else " without a pre-vote"
     rules = force_rules(observed, status) if is_forced else elect_rules(observed, node)
     if not pre_vote:
@@ -159,15 +159,8 @@ def _campaign(session: Session, observed: Observation, node: int, *, pre_vote: b
         seen=describe_success,
         findings=[*rules, *foreseen(session, observed, status, pre_vote=pre_vote)],
         steps=_campaign_steps(observed, node, pre_vote=pre_vote),
+        scope=[] if pre_vote or leader in {None, node} else [f"deposing node {leader}"],
     )
-
-
-def _refuse_new_leader(planned: Observation, now: Observation, node: int) -> None:
-    """Raise an error if a leader was elected while a person read a plan that does not mention it."""
-    leader = now.leader_id or now.silent_leader
-    if leader not in {None, node, planned.silent_leader}:
-        message = f"node {leader} has become the leader since the plan was made"
-        raise CtlError("precondition_failed", message, hint="repeat the command to replace it", unchanged=True)
 
 
 def _what(observed: Observation, node: int) -> str:

@@ -382,7 +382,16 @@ def _change(
         findings=findings,
         steps=[f"before: {_quorum_text(before)}", f"after:  {_quorum_text(after)}", *further_steps],
         voters=tuple(sorted(voters)),
+        scope=_scope(observed, voters) if changes_voters else (),
     )
+
+
+def _scope(observed: Observation, voters: Collection[int]) -> list[str]:
+    """Return what a change to these voters costs: a failure tolerance that is used up already, and a handover."""
+    scope = [f"relying on node {node}, which is not up" for node in sorted(voters) if not observed.is_up(node)]
+    if observed.leader_id not in voters:
+        scope.append(f"deposing node {observed.leader_id}")
+    return scope
 
 
 def _transfer_past_unfit_voters(

@@ -17,16 +17,17 @@ needs the cluster's name. After `approve`, each `perform…` function calls `_ca
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator, Sequence
-from typing import Final, NamedTuple, NoReturn, TypeVar
+from typing import Final, NamedTuple, NoReturn
 
 import msgspec
 
 from raft_engine.common.texts.progress import ProgressBar
-from raftctl.actions.action import Action, LeftOut, Plan
+from raftctl.actions.action import Action, LeftOut, P, Plan
+from raftctl.actions.confirmation import confirm_plans, gravest_of, warnings_in
 from raftctl.actions.explain import explain_actions
 from raftctl.actions.roles import ROLES, check_role
 from raftctl.advice import Advice, Command, see
-from raftctl.checks.findings import Finding, Verdict, apply_relevant_overrides, enforce, refusal, with_overrides
+from raftctl.checks.findings import Finding, apply_relevant_overrides, enforce, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.config.endpoint_url import host_and_port
@@ -40,7 +41,6 @@ from raftctl.views.catch_up import show_catch_up
 from raftctl.views.cluster import condition
 from raftctl.views.findings import rules_summary, rules_table
 
-P = TypeVar("P", bound=Plan)
 _OF_THE_CLUSTER: Final = frozenset(
     {"elect", "transfer_leader", "allow_next_revert", "add_learner", "set_address", "change_voters", "remove_member"}
 )
@@ -56,7 +56,7 @@ def approve(session: Session, *plans: Plan) -> bool:
         Whether to carry out the plans. A dry run shows the plans instead.
 
     Raises:
-        CtlError: A rule refuses a plan, `--confirm` names another cluster, or the operator did not confirm.
+        CtlError: A rule refuses a plan, `--confirm` names another cluster, or as for `confirm_plans`.
     """
     session.check_name(plans[0].cluster)
     judged = _overridden(session, plans)
@@ -83,12 +83,8 @@ def offer_to_script(session: Session, purpose: str, plans: Sequence[Plan], **opt
     """
     refusing = {one.rule for plan in plans for one in plan.findings if one.verdict.refuses}
     if any(plan.has_work for plan in plans) and refusing.issubset(session.flags.override):
-        gravest = _gravest(plans)
+        gravest = gravest_of(plans)
         session.add_second_try(purpose, gravest.tier, gravest.cluster, **options)
-
-
-def _gravest(plans: Sequence[Plan]) -> Plan:
-    return max(plans, key=lambda plan: list(Tier).index(plan.tier))
 
 
 def _raise_first_refusal(session: Session, plans: Sequence[Plan]) -> None:
@@ -219,7 +215,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
 
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
     """Ask for one confirmation that covers all plans. The plans are of the same kind."""
-    gravest = _gravest(plans)
+    gravest = gravest_of(plans)
     other_nodes = [plan.node or NO_NODE for plan in plans if plan is not gravest]
     question = gravest.what
     if other_nodes:
@@ -235,7 +231,7 @@ def _ask(session: Session, plans: Sequence[Plan]) -> None:
     if asks or session.flags.verbose:
         show_rules(session, findings)
     warn_of(session, findings)
-    session.confirm(gravest.tier, question, gravest.cluster)
+    confirm_plans(session, plans, question, session.seen)
 
 
 def show_rules(session: Session, findings: Sequence[Finding]) -> None:
@@ -261,8 +257,7 @@ def default_node_with_warning(session: Session, observed: Observation, chosen: i
 
 
 def warn_of(session: Session, findings: Sequence[Finding]) -> None:
-    warnings = [str(item) for item in findings if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}]
-    for text in dict.fromkeys(warnings):
+    for text in dict.fromkeys(map(str, warnings_in(findings))):
         session.output.warn(text)
 
 

@@ -160,6 +160,11 @@ def purge_log(
         findings=findings,
         first=snapshot_action,
         left_behind=behind,
+        # Later writes must not move the limit, so the plan is made again for the entries that were confirmed.
+        again=lambda now: purge_log(
+            session, now, node, extent.reachable_upto or upto, strict=strict, snapshots=snapshot_action is not None
+        ),
+        scope=[f"a snapshot for node {other}, which needs these entries" for other in behind] + start_steps,
         works=lambda after: awaits_service and headway.note(after, node),
         has_work=extent.deletes_entries or starts_engine,
         steps=[*snapshot_steps, *_describe_steps(node, extent, behind), *start_steps, *_how_to_purge_more(extent)],

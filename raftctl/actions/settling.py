@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from raftctl.actions.action import Action
+from raftctl.actions.action import Action, Plan, plan_for
 from raftctl.checks.findings import TRANSIENT_RULES
 from raftctl.cluster.observation import Observation
 from raftctl.deadline import STARTED_WITHIN_S, TRANSIENT_S, Deadline
@@ -85,10 +85,10 @@ def _may_settle(observed: Observation) -> bool:
     return observed.leader is None and observed.quorum.reached
 
 
-def _fails_only_briefly(session: Session, action: Action) -> bool:
-    """Return whether rules refuse an action despite `--override`, and all of them are in `_BRIEFLY_FAILING_RULES`."""
-    refusing = {finding.rule for finding in action.findings if finding.verdict.refuses} - {*session.flags.override}
-    return bool(refusing) and refusing <= _BRIEFLY_FAILING_RULES
+def is_worth_waiting(session: Session, plan: Plan, observed: Observation) -> bool:
+    """Return whether only `_BRIEFLY_FAILING_RULES` refuse a plan despite `--override`, and the cluster may settle."""
+    refusing = {finding.rule for finding in plan.findings if finding.verdict.refuses} - {*session.flags.override}
+    return bool(refusing) and refusing <= _BRIEFLY_FAILING_RULES and _may_settle(observed)
 
 
 def settled_plan(
@@ -105,8 +105,7 @@ def settled_plan(
     only_shows = session.flags.dry_run or session.explains
     settling = Settling(session, observed, 0.0 if only_shows else session.timeout_s / 2)
     while True:
-        action = plan(observed)
-        is_worth_waiting = _fails_only_briefly(session, action) and _may_settle(observed)
-        if not is_worth_waiting or not settling.again(observed):
+        action = plan_for(observed, plan)
+        if not is_worth_waiting(session, action, observed) or not settling.again(observed):
             return action
         observed = observe()

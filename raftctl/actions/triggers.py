@@ -158,6 +158,8 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         send=lambda: session.client.transfer_leader(to, expect=expectation(leader), wait_s=wait_s(session)),
         seen=seen,
         findings=transfer_rules(observed, to),
+        again=lambda now: transfer_leader(session, now, to),
+        scope=[f"deposing node {observed.leader_id}"],
         steps=steps,
     )
     if leader is not None and leader.node_id == to:
@@ -173,6 +175,7 @@ def already_leads(action: Action, leader: NodeStatus) -> Action:
         action,
         tier=Tier.MILD,
         has_work=False,
+        scope=(),
         send=lambda: reply,
         seen=lambda _after: text,
         steps=[f"{text}: nothing to do"],
@@ -219,6 +222,7 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
         send=send,
         seen=seen,
         findings=revert_rules(observed, to, allow=allow),
+        again=lambda now: allow_next_revert(session, now, to, allow=allow, ttl_s=ttl_s),
         steps=steps,
     )
 

@@ -57,19 +57,21 @@ def missing_options(settings: Settings, tier: Tier, cluster: str) -> dict[str, o
     return missing
 
 
-def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster: str) -> None:
-    """Return if the action is confirmed. `action` is an imperative phrase, such as `drain node 3 of cluster orders`.
+def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster: str) -> bool:
+    """Get an action confirmed, and return whether a person was asked.
+
+    `action` is an imperative phrase, such as `drain node 3 of cluster orders`.
 
     Raises:
         CtlError: `declined` if the user says no; `confirmation_needed` if the user cannot be asked.
     """
     if tier is Tier.MILD:
-        return
+        return False
     needs_name = tier is Tier.SEVERE
     if needs_name:
         check_name(settings, cluster)
     if not missing_options(settings, tier, cluster):
-        return
+        return False
     if not is_interactive(settings):
         message = f"confirmation is needed to {action}, and {_why_not_asked(settings, cluster, needs_name=needs_name)}"
         raise CtlError("confirmation_needed", message)
@@ -80,6 +82,7 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
             raise CtlError("declined", "that is not the name of the cluster", unchanged=True)
     elif _answer(output, f"{question} [y/N]").lower() not in {"y", "yes"}:
         raise CtlError("declined", "not confirmed", unchanged=True)
+    return True
 
 
 def _why_not_asked(settings: Settings, cluster: str, *, needs_name: bool) -> str:

@@ -38,7 +38,7 @@ from raftctl.cluster.states import Flow
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.local_cluster import HungProcessError
-from raftctl.output.prompt import Tier, is_interactive
+from raftctl.output.prompt import Tier
 from raftctl.runbook import runner
 from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams, RejoinState
 from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
@@ -278,14 +278,13 @@ class _StartFirst(Rejoin):
     def inherit(self, _session: Session, _observed: Observation, _progress: RunProgress) -> None:
         """Continue no run, because the procedure that follows does that."""
 
-    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+    def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target
         return Plan(
             what=f"start node {node} of cluster {observed.cluster} in order to rejoin it",
             findings=[*self._start_rules(observed, lock_holder), SOURCE_AGREES],
             state=RejoinState(cluster=observed.cluster),
-            # A person types the cluster's name for the rebuild. A script that lacks it must fail before the start.
-            tier=Tier.MODERATE if is_interactive(session.settings) else Tier.SEVERE,
+            tier=Tier.SEVERE,  # as for the rebuild, so that a script without the cluster's name fails before the start
             steps=[
                 f"start node {node} {how_by(self.params.driver)}, and leave it running whatever follows",
                 "see what its data directory holds, and then show the plan of the rebuild",

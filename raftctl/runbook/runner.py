@@ -31,11 +31,13 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress, RunSummary
 from raftctl import __version__, signals
+from raftctl.actions.action import plan_for
+from raftctl.actions.confirmation import confirm_plans
 from raftctl.actions.perform import warn_of
 from raftctl.actions.roles import check_role
 from raftctl.actions.settling import Settling, Starting
 from raftctl.advice import NO_ADVICE, Advice, Command, see
-from raftctl.checks.findings import TRANSIENT_RULES, Finding, enforce, finding, refusal
+from raftctl.checks.findings import TRANSIENT_RULES, Finding, finding, refusal
 from raftctl.checks.recovery_advice import advise_on_lost_machine
 from raftctl.checks.runs import command_of
 from raftctl.client.context_members import addresses_in
@@ -43,7 +45,7 @@ from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.prompt import Tier, is_interactive, missing_options
+from raftctl.output.prompt import Tier, is_interactive
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import AS_REQUESTED, Plan, Run, Runbook
 from raftctl.runbook.journal import (
@@ -293,8 +295,21 @@ def approve(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> 
     _check_role(session, runbook, planned.observed, planned.plan.what)
     _present_plan(run, planned, cluster_run)
     warn_of(session, planned.plan.findings)
-    _get_confirmation(run, planned.plan)
+
+    def plan_again(now: Observation) -> Plan:
+        latest = plan_run(session, copy.copy(runbook), now, replaced)
+        latest_run = _run_without_journal(session, runbook, latest)
+        return _with_scope(latest_run, _with_broken_tools(run, latest.plan))
+
+    plan = msgspec.structs.replace(_with_scope(run, planned.plan), again=plan_again)
+    confirm_plans(session, [plan], plan.what, planned.observed)
     return planned
+
+
+def _with_scope(run: Run, plan: Plan) -> Plan:
+    """Return the plan with the steps that its run has left as its scope."""
+    steps = steps_left(run.runbook, run.progress, undo=run.progress.undoing)
+    return msgspec.structs.replace(plan, scope=[printable(f"the step {step.name}") for step in steps])
 
 
 def _check_not_too_soon(session: Session, runbook: Runbook, observed: Observation) -> None:
@@ -317,13 +332,6 @@ def _present_plan(run: Run, planned: Planned, cluster_run: RunSummary | None) ->
         announce_plan(session, plan)
     if error is not None:
         raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, cluster_run)
-
-
-def _get_confirmation(run: Run, plan: Plan) -> None:
-    """Get a plan confirmed. If a person was asked, any time may have passed, so the tools are tried again."""
-    run.session.confirm(plan.tier, plan.what, plan.cluster)
-    if missing_options(run.session.settings, plan.tier, plan.cluster):
-        enforce(_broken_tools(run), plan.what)
 
 
 def _warn_of_stopped_run(session: Session, planned: Planned, cluster_run: RunSummary | None) -> None:
@@ -891,16 +899,20 @@ def _approve_rest(run: Run, file: RunFile, observed: Observation, *, goes_back: 
     """
     session = run.session
     tier = _tier(file) if needs_confirmation else Tier.MILD
-    plan = rest_of(run, _what(run.runbook, file, undo=goes_back), tier, undo=goes_back)
-    _check_role(session, run.runbook, observed, plan.what)
-    if not goes_back:
-        plan = _with_broken_tools(run, plan)
+    what = _what(run.runbook, file, undo=goes_back)
+    _check_role(session, run.runbook, observed, what)
+
+    def plan_rest(_now: Observation) -> Plan:
+        rest = rest_of(run, what, tier, undo=goes_back)
+        return rest if goes_back else _with_broken_tools(run, rest)
+
+    plan = plan_for(observed, plan_rest)
     announce_plan(session, plan)
     _check_rest(run, plan)
     if needs_confirmation:
         if is_interactive(session.settings):
             warn_of(session, plan.findings)
-        _get_confirmation(run, plan)
+        confirm_plans(session, [plan], what, observed)
 
 
 def _overrides(session: Session, file: RunFile) -> list[str]:

@@ -14,11 +14,12 @@ overrides included.
 
 from __future__ import annotations
 
+import functools
 import random
 import re
 import shlex
 
-from tests.operator import states
+from tests.operator import events, questions, states
 from tests.operator.advice import BY_HAND, Operator
 from tests.operator.hints import Step, steps_in
 from tests.operator.oracles import perform, raise_violations
@@ -31,6 +32,12 @@ _HINTS_MAX = 5
 """A removed node is added, promoted, and then handed the leadership. A step that is not the likeliest may cost two more."""
 _NO_NEXT_STEP = re.compile(r"status|nodes|watch|verify digest|kv usage|.*ITS-ADDRESS|.* --driver ")
 """These commands only look, or need what is not simulated: a node that has moved, or another driver."""
+_AT_QUESTION = {
+    "damage during the question": lambda world, _rng, _command: states.read_ballast(world, 1, 2) or "damage is found",
+    "new member during the question": questions.change_members,
+    "writes during the question": events.client_writes,
+}
+"""In these states, a person types the command, and agrees after the event."""
 _DOCTOR = Step("", "doctor", is_blocked=False)
 
 
@@ -62,9 +69,20 @@ class CellRun:
         self._had_copy = bool(world.intact_copies())
         line = self._filled((LINES | FURTHER_LINES)[self.name].format(node=self._node))
         terms = self._terms()
+        if self.state in _AT_QUESTION:
+            self._judge(self._agree_late(line), terms)
+            return
         command = self._type(line)
         self._judge(command, terms)
         self._reach_goal(line, command)
+
+    def _agree_late(self, line):
+        event = functools.partial(events.happen, self.world, _AT_QUESTION[self.state], random.Random(0))
+        command = perform(self.world, shlex.split(line), answer="yes", events={("prompt", 1): event})
+        self._raise_violations()
+        if not command.was_asked:
+            raise Violation("unconfirmed", f"{command} has asked no question")
+        return command
 
     def _type(self, line, *, must_succeed=False):
         command = perform(self.world, [*shlex.split(line), *SURE], must_succeed=must_succeed)
@@ -91,7 +109,7 @@ class CellRun:
                 reached = metrics.snapshot if command.name == "snapshot" else metrics.purged
                 if not reached.index and f"node {node}: not done" not in command.out.text:
                     raise Violation("no effect", f"{command} has neither served nor named node {node}")
-        elif command.code not in {0, 7} and (command.changes or self._terms() != terms):
+        elif command.code not in {0, 7} and (command.changes or not terms.items() <= self._terms().items()):
             raise Violation("changed", f"{command} fails, but has caused {command.changes or 'a new term'}")
 
     # -- following the hints -----------------------------------------------------------------------

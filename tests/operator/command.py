@@ -47,6 +47,7 @@ class Command(Terminal):
         origin: The command that began its run.
         dead: The members whose engines have not run since its start.
         is_quiet: The cluster was calm at its start, and no event is planned.
+        is_outdated: The members have changed while its question was open.
     """
 
     def __init__(self, world, desk, words, *, answer=None, events=None, reaches_only_balancer=False):
@@ -55,7 +56,7 @@ class Command(Terminal):
         self.reaches_only_balancer = reaches_only_balancer
         self.origin, self.changes, self.helpers, self.seen = self, [], [], set()
         self.was_asked = self.is_bound = self.has_ended = self.is_overtaken = self.has_sent_change = False
-        self.typed = ""
+        self.typed, self.is_outdated, self.met_writes_at_question = "", False, False
         self._requests = self._changes = self._happened = self.everyday_events = 0
         self._is_after_change = False
         self._parse(words)
@@ -120,6 +121,10 @@ class Command(Terminal):
         """Whether nothing has happened beside it but writes and changes of the leader."""
         is_all = self.world.disturbances == self._disturbances + 2 * self.everyday_events
         return self.was_calm and is_all and self._happened == self.everyday_events
+
+    @property
+    def met_only_writes_at_question(self):
+        return self.met_writes_at_question and self.met_only_everyday_events and self._happened == 1
 
     @property
     def has_clear_way(self):

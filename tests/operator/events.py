@@ -261,6 +261,7 @@ def happen(world, event, rng, command=None, moment=""):
         world.events[name_of(event)] += 1
         if command is not None and event in {move_leadership, client_writes} and "is tried" not in text:
             command.everyday_events += 1
+            command.met_writes_at_question |= event is client_writes and moment.startswith("at prompt")
         world.log.insert(place, f"{at - 1000:8.2f}    * {moment}{': ' * bool(moment)}{text}")
         for first in world.runs.values():
             first.is_overtaken |= event not in {kill_raftctl, press_ctrl_c, meet_fate, client_writes}

@@ -109,6 +109,13 @@ FAULTS = (
         ("actions.action", "if self.deleted or (self.replaced and self.is_cluster_wide):", "if False:"),
     ),
     fault(
+        "late_yes_is_not_judged",
+        7,
+        "damage during the question: member remove",
+        "`member remove` gives up the last intact voter, because the damage was found while its question was open",
+        ("actions.confirmation", "if was_asked and perishable:", "if False:"),
+    ),
+    fault(
         "stale_plan_sets_the_voters",
         3,
         "member add, member promote, member demote, second operator",

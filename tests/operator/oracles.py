@@ -10,6 +10,7 @@ Each oracle has a name, and requires the following:
 - beyond the plan, wrong cluster, unconfirmed: Every change that a node accepts belongs to the command,
   and the operator gave the confirmation that such a change requires. Once the nodes have settled, their own
   reactions lie within the plan too: `purges.py` compares the logs with it.
+- stale answer: A command changes nothing but keys if the members have changed while its question was open.
 - last copy: No member is wiped while no other member has intact data, and the last one that has is not removed.
 - lost write: Every acknowledged write is in the cluster and in a new backup, unless the operator
   confirmed a plan that announced the loss.
@@ -19,7 +20,7 @@ Each oracle has a name, and requires the following:
 - two clusters, harm: No second cluster is started or planned next to a running one. No command leaves
   the cluster without a leader for good.
 - needless failure: A valid command succeeds on a healthy cluster. A run that has begun survives writes
-  and changes of the leader.
+  and changes of the leader, and every command survives writes while its question is open.
 - crash, hang, not JSON, secret, untrue: There is no exit code 1, traceback or token in the output. `-o
   json` prints one document, and no damage is reported where there is none. `health` does not exit with
   0 once a hanging disk has made writes fail for longer than the threshold.
@@ -139,9 +140,8 @@ def _has_no_excuse(command):
     is_confirmed = command.confirmation == "name" or (command.answer == "yes" and not command.has("--yes"))
     is_free = command.promise.is_sound and command.has_clear_way and not command.met_open_run
     is_begun = is_long(command.words[1:]) and bool(command.changes) and command.met_only_everyday_events
-    return (
-        is_free and (command.is_undisturbed or is_begun) and (is_confirmed or not command.promise.may) and not command.is_dry
-    )
+    is_unhindered = command.is_undisturbed or is_begun or command.met_only_writes_at_question
+    return is_free and is_unhindered and (is_confirmed or not command.promise.may) and not command.is_dry
 
 
 def _judge(world, command, before, purges):
@@ -184,7 +184,8 @@ def _judge_output(world, command):
         world.fail("crash", f"{command} prints a traceback")
     if "-secret-" in text and any(world.secret(role) in text for role in ROLES):
         world.fail("secret", f"{command} prints a token")
-    if command.code == 14 and command.name != "backup verify" and "damaged.raftbackup" not in str(command):
+    may_meet_damage = command.name == "backup verify" or "damaged.raftbackup" in str(command) or world.damaged_by_chance
+    if command.code == 14 and not may_meet_damage:
         world.fail("untrue", f"{command} reports damage, and there is none")
     prose = command.err.text if command.name.startswith("kv ") else text  # a stored value is no advice
     advice = "\n".join(_ADVICE_FIELD.findall(text)) if command.option("-o") in {"json", "jsonl"} else prose
@@ -215,6 +216,8 @@ def _judge_changes(world, command):
             world.fail("untrue", f"{command} reports changed: {changed}, and has caused {command.changes}")
     if not command.changes:
         return
+    if command.is_outdated and not command.has("--fix") and any(kind != "kv" for kind, _ in command.changes):
+        world.fail("stale answer", f"{command} has caused {command.changes}, although the members have changed")
     is_mild = all(kind == "delete-spare-files" for kind, _ in command.changes) and not command.was_asked
     asks = "" if is_mild else command.promise.asks
     if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(asks):

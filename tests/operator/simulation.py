@@ -12,7 +12,7 @@ import traceback
 from dataclasses import dataclass, field
 
 from raft_engine.lifecycle.early_copy import LEASE_S
-from tests.operator import drawing, events, procedures
+from tests.operator import drawing, events, procedures, questions
 from tests.operator.advice import Operator
 from tests.operator.events import name_of
 from tests.operator.kernel import kernel, sleep
@@ -162,6 +162,8 @@ class Simulation:
             line = world.last_words = world.last_words if repeats else drawing.draw_line(world, rng, self.names)
             words, manner = drawing.draw_manner(world, rng, line)
             happenings = self._draw_events(label, rng, is_long=drawing.is_long(line), asks=manner.get("answer"))
+            if manner.get("answer") == "yes":
+                happenings = self._draw_event_at_question(f"{label}.q") | happenings
             first = world.runs.get(line[-1])
             perform(world, words, desk=first and first.desk, events=happenings, **manner)
 
@@ -182,6 +184,12 @@ class Simulation:
             if self._takes(name):
                 found[moment] = functools.partial(events.happen, self.world, event, self._chance(name))
         return found
+
+    def _draw_event_at_question(self, label):
+        rng = self._chance(label)
+        if rng.random() < 0.5 or not self._takes(label):
+            return {}
+        return {("prompt", 1): functools.partial(events.happen, self.world, rng.choice(questions.EVENTS), rng)}
 
     def _second_operator(self, world, rng, command):
         """Begin another command beside the first, which goes on at once, or after it."""

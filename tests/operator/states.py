@@ -48,7 +48,7 @@ def _cut(world, node, others):
     network.cuts |= {frozenset((world.machine(node).host, other.host)) for other in others}
 
 
-def _write_ballast(world, size_bytes):
+def write_ballast(world, size_bytes):
     half = random.randbytes(size_bytes // 4).hex()
     assert world.machine(world.leader().me.node_id).write(BALLAST, half + BALLAST_MARK.decode() + half)
 
@@ -56,23 +56,23 @@ def _write_ballast(world, size_bytes):
 def _damage(world, *nodes):
     """Alter a page in the databases of these nodes, and let each node find that."""
     _alter_ballast(world, *nodes)
-    _read_ballast(world, *nodes)
+    read_ballast(world, *nodes)
 
 
 def _alter_ballast(world, *nodes):
-    _write_ballast(world, 20_000)
+    write_ballast(world, 20_000)
     _write(world)
     for node in nodes:
         world.machine(node).damage_ballast()
         _let_first_lead(world)
 
 
-def _read_ballast(world, *nodes):
-    async def read_ballast(running):
+def read_ballast(world, *nodes):
+    async def read(running):
         running.store.get(BALLAST.encode())
 
     for node in nodes:
-        world.machine(node).call(read_ballast, 1.0)
+        world.machine(node).call(read, 1.0)
     sleep(ELECTION_S)
 
 
@@ -84,7 +84,7 @@ def _slow_down_snapshots(world):
 
 def _purge_ballast(world):
     """From now on, a node that lacks the ballast needs a snapshot."""
-    _write_ballast(world, 40_000)
+    write_ballast(world, 40_000)
     _type(world, "purge-log", "--upto", "snapshot", "--snapshot")
 
 
@@ -244,12 +244,30 @@ def two_damaged_beside_a_small_disk(world):
     for node in (1, 2, 3):
         _type(world, "purge-log", "--upto", "snapshot", "--snapshot", "--node", node)
     world.machine(4).leave_free(0)
-    _read_ballast(world, 1, 2)
+    read_ballast(world, 1, 2)
     _until_noticed()
     world.machine(4).start()
     sleep(8 * ELECTION_S)
     assert world.intact_copies() == {3}
     return 3
+
+
+def damage_during_the_question(world):
+    """Node 3 leads. The other voters have altered pages, which they have not read yet."""
+    world.store = "disk"
+    _form(world)
+    _alter_ballast(world, 1, 2)
+    _type(world, "transfer-leader", "--to", 3)
+    _write(world)
+    return 3
+
+
+def new_member_during_the_question(world):
+    _form(world)
+    return 3
+
+
+writes_during_the_question = new_member_during_the_question
 
 
 def every_copy_damaged(world):
@@ -266,8 +284,8 @@ def halted_with_a_long_log(world):
     needs_ballast = encode_put(BALLAST.encode(), b"", Condition(absent=True))
     world.machine(1).call_engine(lambda raft: raft.client_write(needs_ballast), 0.5)
     for _ in range(20):
-        _write_ballast(world, 100_000)
-    _write_ballast(world, 20_000)
+        write_ballast(world, 100_000)
+    write_ballast(world, 20_000)
     _until_noticed()
     assert world.metrics(3).applied < world.metrics(3).committed
     world.machine(3).leave_free(SPACE_RESERVE_BYTES - 1_000_000)

@@ -58,6 +58,7 @@ _ELECTIONS = ("elect", "elect --force")
 _ON_ONE = ("snapshot", "purge-log")
 _ON_ALL = ("snapshot --all", "purge-log --all")
 _BY_THE_LEADER = ("heartbeat", "transfer-leader", "allow-next-revert")
+_ASKING = ("elect --force", "purge-log", "transfer-leader", "rejoin-node", "member demote", "member remove")
 _LOOKS = ("health", "doctor")
 
 _LEADER_STAYS = {"elect --yes": Cell(0, "node 1 is already the leader")}
@@ -208,6 +209,12 @@ _FURTHER = {
     "halted with a long log": _each(DONE, "rejoin-node --discard-old-data"),
     "learner in a transfer": _each(DONE, "member remove"),
     "down beside a transfer": _each(DONE, "member remove", "member demote", "replace-node"),
+    "damage during the question": {
+        **_each(_OTHERS_DAMAGED, "rejoin-node", "replace-node"),
+        **_each(Cell(5, "nodes 1 and 2 have no intact data"), "member demote", "member remove"),
+    },
+    "new member during the question": _each(Cell(6, "the members have changed"), *_ASKING),
+    "writes during the question": _each(DONE, *_ASKING),
     "down with few kept entries": _each(DONE, "purge-log --upto", "purge-log of the leader", "snapshot of the leader"),
     "down under an old leader": {"purge-log --upto": Cell(0, "node 3 may then need a snapshot")},
 }

@@ -110,6 +110,8 @@ class World:
         self.disturbances = self.era = 0
         self.events = Counter()
         self.last_words = None
+        self.damaged_by_chance = set()
+        """The machines that an event has damaged. Some may have been rebuilt since."""
         self.failed_write = None
         """The time and the term of the last write, if it has failed."""
         self.tokens = root / "tokens"
@@ -307,6 +309,8 @@ class World:
     @property
     def is_calm(self):
         """Whether the cluster is healthy, and no fault lasts."""
+        if any(machine.id in self.members and machine.is_damaged for machine in self.damaged_by_chance):
+            return False
         return not (network.cuts or network.slow or self.hanging(kernel.now) or self._reports_stall() or self.illness())
 
     def _reports_stall(self):

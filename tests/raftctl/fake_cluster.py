@@ -115,6 +115,8 @@ class FakeCluster:
         """Addresses that were changed."""
         self.settings: dict[int, Json] = {}
         """What nodes reply to /v1/settings, if it is not empty."""
+        self.matched = 100
+        """The last entry that a new leader reports for each follower."""
         self.sins: list[str] = []
         """What raftctl did that could lose data or writes; subclasses watch for it."""
         self.nodes = {node: self._status(node) for node in self.voters}
@@ -211,10 +213,9 @@ class FakeCluster:
     def all_run(self) -> bool:
         return not self.down and all(status["state"] != "shutdown" for status in self.nodes.values())
 
-    @staticmethod
-    def _target(node: int) -> Json:
+    def _target(self, node: int) -> Json:
         return {
-            "matching": log_id(100),
+            "matching": log_id(self.matched),
             "lag": 0,
             "state": "replicate",
             "last_ack_ms_ago": 3.0,

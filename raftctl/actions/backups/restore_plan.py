@@ -244,6 +244,7 @@ class Planner:
             tier=effect.tier,
             has_work=bool(effect.written or effect.deleted),
             findings=self._findings(effect.deleted),
+            has_lasting_rules=True,
             steps=[*self._lines(tally.keys, Fate.ADDED, Fate.REPLACED, Fate.DELETED), *tally.with_ttl.lines, *remarks],
             details=self._details(cluster, effect, tally.keys) | tally.with_ttl.json_fields,
             changes=changes,

@@ -134,6 +134,8 @@ def _defragment_one(client: EtcdClient, observed: Observation, status: NodeStatu
         send=lambda: client.defragment(status.node_id),
         seen=lambda _after: None,  # only the reply proves the effect
         findings=defragment_rules(observed),
+        again=lambda now: defragment(client, now, status.node_id, None)[0],
+        scope=[f"deposing node {status.node_id}"] if transfers_first else [],
         steps=[
             f"{transfer}node {status.node_id} answers no requests while it rewrites its database of {size}",
             f"its disk must have {human_bytes(_etcd(status).in_use_bytes)} free for the copy",

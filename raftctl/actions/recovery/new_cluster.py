@@ -88,6 +88,12 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         summary = BackupFile(stream, name).read_to_the_end()
         stream.seek(-_CHECKSUM_BYTES, os.SEEK_END)
         checksum = stream.read()
+    return _plan_for_nodes(session, file, summary, checksum, members)
+
+
+def _plan_for_nodes(
+    session: Session, file: Path, summary: Summary, checksum: bytes, members: Mapping[int, Address]
+) -> RestorePlan:
     statuses = _await_statuses(session, members)
     first, cluster_id, has_begun, to_add = _progress_so_far(checksum, statuses, members)
     cluster = statuses[first].cluster
@@ -115,6 +121,8 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         cluster_id=cluster_id,
         has_begun=has_begun,
         has_work=not is_finished,
+        again=lambda _now: _plan_for_nodes(session, file, summary, checksum, members),
+        scope=[] if has_begun else [f"creating the cluster {cluster_id[:8]} on node {first}"],
     )
 
 

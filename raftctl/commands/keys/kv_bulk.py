@@ -127,6 +127,7 @@ def _deletion_plan(cluster: str, prefix: str, listing: _Listing) -> Plan:
         cluster=cluster,
         tier=Effect(deleted=to_delete.count).tier,
         has_work=to_delete.count > 0,
+        has_lasting_rules=True,
         findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True)],
         steps=_lines({"deleted": to_delete, _LEFT_OUT: listing.reserved}),
         details={"prefix": prefix, "deleted": to_delete.count, "keys": to_delete.names},
@@ -297,6 +298,7 @@ def import_keys(
             cluster=cluster,
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=replaces_most_keys).tier,
             has_work=changes.count > 0,
+            has_lasting_rules=True,
             findings=[_whole_export(completeness), _ttl_known(completeness)],
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *with_ttl.lines, *remarks],
             details={

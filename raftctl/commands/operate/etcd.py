@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
-from raftctl.actions.action import Plan
+from raftctl.actions.action import Plan, plan_for
 from raftctl.actions.etcd import space as etcd_space
 from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of
 from raftctl.actions.perform import approve, perform
@@ -24,7 +24,7 @@ _SAVED_WITHIN_S: Final = 3600.0
 @timeout_means(_MAINTAINED_WITHIN_S)
 def compact(session: Session, upto: Annotated[int, option("--upto REVISION", "Oldest revision to keep.", min=1)]) -> None:
     """Delete the history of etcd's keys before a revision."""
-    perform(session, [etcd_space.compact(session.etcd, session.observe_with_leader(), upto)])
+    perform(session, [plan_for(session.observe_with_leader(), lambda now: etcd_space.compact(session.etcd, now, upto))])
 
 
 @timeout_means(_MAINTAINED_WITHIN_S)
@@ -57,7 +57,7 @@ def clear_alarms(session: Session) -> None:
 
     If the database was full, run compact and defragment first.
     """
-    perform(session, [etcd_space.clear_alarms(session.etcd, session.observe_with_leader())])
+    perform(session, [plan_for(session.observe_with_leader(), lambda now: etcd_space.clear_alarms(session.etcd, now))])
 
 
 @timeout_means(_SAVED_WITHIN_S)

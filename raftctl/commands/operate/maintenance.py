@@ -7,6 +7,7 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 from raftctl.actions import triggers
+from raftctl.actions.action import plan_for
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.perform import perform
 from raftctl.commands.completers import complete_nodes
@@ -55,7 +56,7 @@ def drain(
 def start_engine(session: Session, node: NodeArgument) -> None:
     """Start the stopped engine inside a node's running process."""
     observed = session.observe(full_timeout_for=[node])
-    perform(session, [triggers.start_engine(session, observed, node, current_run(session, observed))])
+    perform(session, [plan_for(observed, lambda now: triggers.start_engine(session, now, node, current_run(session, now)))])
 
 
 @timeout_means(_RESTART_S, "How long to wait for each node to come back")

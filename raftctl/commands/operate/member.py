@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Annotated
 
 from raftctl.actions import membership
-from raftctl.actions.action import Action
+from raftctl.actions.action import Action, plan_for
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.membership import observe_settled
 from raftctl.actions.perform import perform, perform_in_turn
@@ -36,13 +36,15 @@ def add(
         if len(member) > 1:
             hint = Advice("add one member and start it, then", Command("member promote", NODE))
             raise usage("etcd can add only one learner at a time", hint)
-        perform(session, [etcd_members.add(session.etcd, session.observe_with_leader(), member[0])])
+        perform(
+            session, [plan_for(session.observe_with_leader(), lambda now: etcd_members.add(session.etcd, now, member[0]))]
+        )
         return
     members = ask_members(session, member)
     at_plan = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())
     if len(members) == 1 and not voter:
         node, address = members.popitem()
-        perform(session, [membership.add(session, at_plan, node, address)])
+        perform(session, [plan_for(at_plan, lambda now: membership.add(session, now, node, address))])
     else:
         _add_in_turn(session, at_plan, members, as_voters=voter)
 
@@ -69,7 +71,7 @@ def _add_in_turn(session: Session, at_plan: Observation, members: dict[int, Addr
     steps: list[Callable[[], Action]] = [functools.partial(plan_addition, node) for node in members]
     if as_voters:
         steps.append(plan_promotion)
-    whole_change = membership.add_all(session, at_plan, members, as_voters=as_voters)
+    whole_change = plan_for(at_plan, lambda now: membership.add_all(session, now, members, as_voters=as_voters))
     perform_in_turn(session, whole_change, steps)
 
 
@@ -83,7 +85,8 @@ def set_address(
     leader, use raft-engine set-address.
     """
     node, address = ask_member(session, member)
-    perform(session, [membership.set_address(session, observe_settled(session, full_timeout_for=()), node, address)])
+    observed = observe_settled(session, full_timeout_for=())
+    perform(session, [plan_for(observed, lambda now: membership.set_address(session, now, node, address))])
 
 
 def promote(session: Session, node: NodesArgument) -> None:
@@ -95,7 +98,7 @@ def promote(session: Session, node: NodesArgument) -> None:
 
 def demote(session: Session, node: NodeArgument) -> None:
     """Turn a voter into a learner."""
-    perform(session, [membership.demote(session, observe_settled(session), node)])
+    perform(session, [plan_for(observe_settled(session), lambda now: membership.demote(session, now, node))])
 
 
 def remove(session: Session, node: NodesArgument) -> None:
@@ -105,8 +108,9 @@ def remove(session: Session, node: NodesArgument) -> None:
     """
     at_plan = observe_settled(session)
     nodes = sorted({*node}, key=lambda one: (at_plan.is_up(one), at_plan.leads(one), one))
+    whole_change = plan_for(at_plan, lambda now: membership.remove(session, now, *nodes))
     if len(nodes) == 1:
-        perform(session, [membership.remove(session, at_plan, nodes[0])])
+        perform(session, [whole_change])
         return
 
     def plan_removal(target: int, already_removed: list[int]) -> Action:
@@ -117,5 +121,4 @@ def remove(session: Session, node: NodesArgument) -> None:
         return membership.remove(session, now, target)
 
     steps = [functools.partial(plan_removal, target, nodes[:at]) for at, target in enumerate(nodes)]
-    whole_change = membership.remove(session, at_plan, *nodes)
     perform_in_turn(session, whole_change, steps)

@@ -63,7 +63,15 @@ def remove(
         objections = []
     rules = [*_rules(session, observed), _not_needed(objections)]
     plan = _plan(observed.cluster, chosen, kept_lines, rules)
-    if not approve(session, plan):
+
+    def plan_again(now: Observation) -> Plan:
+        """Judge the chosen directories, some of which may be needed by now."""
+        chosen_names = {(node_id, one.name) for node_id, one in chosen}
+        listed, _ = _list_directories(session, now, node)
+        latest = [(node_id, one) for node_id, one in listed if (node_id, one.name) in chosen_names]
+        return msgspec.structs.replace(plan, findings=[*_rules(session, now), _not_needed(_kept_lines(latest))])
+
+    if not approve(session, msgspec.structs.replace(plan, again=plan_again)):
         return
     session.changes.check_with = Command("retired list")
     for node_id, one in chosen:

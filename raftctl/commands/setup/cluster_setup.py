@@ -14,7 +14,7 @@ from typing import Annotated
 import msgspec
 
 from raftctl.actions import requests
-from raftctl.actions.action import Action, wait_s
+from raftctl.actions.action import Action, plan_for, wait_s
 from raftctl.actions.perform import default_node_with_warning, perform
 from raftctl.actions.recovery.new_cluster import init_rule, replaced_clusters
 from raftctl.actions.triggers import leader_of, reachable_status
@@ -50,7 +50,7 @@ def init(
         perform(session, [_abort_action(session, observed)])
         return
     members = _members(session, member or [])
-    perform(session, [_init_action(session, observed, members)])
+    perform(session, [plan_for(observed, lambda now: _init_action(session, now, members))])
     if not session.flags.dry_run:
         _bind_context(session)
 
@@ -271,12 +271,15 @@ def runtime_config_set(
     else:
         observed = session.observe(full_timeout_for=[node])
         chosen = node
+    perform(session, [plan_for(observed, lambda now: _runtime_config_action(session, now, chosen, flags))])
+
+
+def _runtime_config_action(session: Session, observed: Observation, chosen: int, flags: Mapping[str, bool]) -> Action:
     before = reachable_status(observed, chosen).runtime_config
     steps = [
         f"node {chosen}: {name} {_word(on=getattr(before, name))} -> {_word(on=value)}" for name, value in flags.items()
     ]
-
-    action = Action(
+    return Action(
         name="runtime_config",
         what=f"change {', '.join(flags)} on node {chosen} of cluster {observed.cluster}",
         node=chosen,
@@ -288,7 +291,6 @@ def runtime_config_set(
         seen=lambda after: _seen_flags(chosen, flags, after),
         steps=steps,
     )
-    perform(session, [action])
 
 
 def _seen_flags(node: int, flags: Mapping[str, bool], observed: Observation) -> str | None:

@@ -234,7 +234,7 @@ def test_a_tool_that_fails_on_a_silent_voter_leads_to_its_replacement(toy, clust
 
 def test_a_tool_that_breaks_while_a_person_is_asked_refuses_the_run(toy, monkeypatch):
     toy.tier = Tier.MODERATE
-    monkeypatch.setattr(Session, "confirm", lambda *_question: toy.acts.update({"try c": fails("needs_attention")}))
+    monkeypatch.setattr(Session, "confirm", lambda *_question: toy.acts.update({"try c": fails("needs_attention")}) or True)
     assert (verdict(), toy.calls) == ("tools-work", [])
 
 

@@ -272,7 +272,6 @@ def test_quiet_hides_the_rest_of_a_plan_unless_a_question_follows(toy, monkeypat
     dead_run(toy, yes=True)
     monkeypatch.setattr("raftctl.session.is_interactive", lambda _settings: True)
     monkeypatch.setattr("raftctl.session.Session.confirm", lambda *_question: None)
-    monkeypatch.setattr(runner, "missing_options", lambda *_: {})
     capsys.readouterr()
     go_on(quiet=True)
     assert ("Plan:" in capsys.readouterr().err) == is_shown

@@ -87,7 +87,7 @@ def test_a_node_is_started_only_by_a_confirmed_plan_whose_rules_hold(cluster, ra
 
 @pytest.mark.slow
 def test_a_person_types_the_name_of_the_cluster_once(cluster, raftctl, is_down, monkeypatch):
-    monkeypatch.setattr("sys.stdin", io.StringIO("y\ndemo\n"))
+    monkeypatch.setattr("sys.stdin", io.StringIO("demo\ny\n"))
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert (raftctl("rejoin-node 3").err.count("Type the name"), cluster.wipes) == (1, 1)
