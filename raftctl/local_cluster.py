@@ -19,7 +19,7 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -44,7 +44,6 @@ BASE_PORT: Final = 9101
 _RAFT_OFFSET: Final = 100
 """Peer ports are this much higher than management ports: 9101 and 9201, as in the documentation."""
 _STOP_S: Final = 15.0
-_TCP_LISTEN: Final = "0A"
 _STATE_FILE: Final = "sandbox.json"
 _CLIENT: Final = f"client-{CLUSTER}"
 _AS_IN_PRODUCTION: Final = {"RAFT_ENGINE_STAY_ON_DAMAGE": "1", "RAFT_ENGINE_STAY_ON_FULL_DISK": "1"}
@@ -526,34 +525,15 @@ def _began(pid: int) -> int | None:
 
 def listens(pid: int, port: int) -> bool:
     """Return whether a process has the listening socket of a port."""
-    return has_socket(pid, listening_sockets(port, str(pid)))
+    return pid in pids_listening_at(port)
 
 
-def listening_sockets(port: int, process: str = "self") -> frozenset[str]:
-    """Return the sockets that listen at a port, in the network of a process. Source: proc(5),
-    `net/tcp`.
-    """
-    sockets = set()
-    for table in ("tcp", "tcp6"):
-        with contextlib.suppress(OSError):
-            rows = Path(f"/proc/{process}/net/{table}").read_text("ascii").splitlines()[1:]  # without the titles
-            for row in rows:
-                fields = row.split()
-                _slot, local_address, _remote_address, state = fields[:4]
-                if local_address.endswith(f":{port:04X}") and state == _TCP_LISTEN:
-                    inode = fields[9]
-                    sockets.add(f"socket:[{inode}]")  # as the links in /proc/PID/fd name it
-    return frozenset(sockets)
+def pids_listening_at(port: int) -> list[int]:
+    """Return the processes that listen at a port. Those of other users are visible only to root."""
+    import psutil  # noqa: PLC0415 (only local processes need it)
 
-
-def has_socket(pid: int, sockets: Container[str]) -> bool:
-    """Return whether a process has one of these sockets open."""
-    with contextlib.suppress(OSError):  # the process has exited, or belongs to another user
-        for entry in Path(f"/proc/{pid}/fd").iterdir():
-            with contextlib.suppress(FileNotFoundError):  # closed meanwhile
-                if str(entry.readlink()) in sockets:
-                    return True
-    return False
+    listening = [one for one in psutil.net_connections("tcp") if one.status == psutil.CONN_LISTEN]
+    return [one.pid for one in listening if one.pid and one.laddr and one.laddr.port == port]
 
 
 def _remove(path: Path) -> list[str]:

@@ -40,7 +40,10 @@ def run(options: argparse.Namespace) -> int:
     directory = options.directory.absolute()
     environment = sysconfig.get_path("data")
     config = load_node_config(directory / "node.toml")
-    files = _files_of(directory, config)
+    try:
+        files = _files_of(directory, config)
+    except InstallError as error:
+        return _refuse(options, str(error))
     request = Request(
         cluster=config.cluster,
         node=config.node_id,

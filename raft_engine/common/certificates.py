@@ -14,12 +14,13 @@ import ipaddress
 import re
 import time
 import warnings
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
-from raft_engine.common.pem import certificates_in
+from raft_engine.common.pem import BEGIN
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -87,7 +88,19 @@ def read_certificates(pem: bytes) -> tuple[Certificate, ...]:
     Raises:
         ValueError: One of the certificates is damaged.
     """
-    return tuple(map(read_certificate, certificates_in(pem)))
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    if BEGIN not in pem:
+        return ()
+    try:
+        with _any_serial_number():
+            found = x509.load_pem_x509_certificates(pem)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise ValueError("a certificate in it is damaged or cut off") from error
+    if len(found) < pem.count(BEGIN):
+        raise ValueError("a certificate in it is cut off")
+    return tuple(read_certificate(one.public_bytes(Encoding.DER)) for one in found)
 
 
 def read_certificate(der: bytes) -> Certificate:
@@ -170,15 +183,20 @@ def seconds(time_utc: str) -> float:
 def _parsed(der: bytes) -> x509.Certificate:
     from cryptography import x509
 
-    # Some public CAs have the serial number 0, and users cannot change that.
-    # So the warning about it is ignored. The filter is added and removed by hand, because
-    # `catch_warnings` would undo what another thread does to the filters meanwhile.
+    with _any_serial_number():
+        return x509.load_der_x509_certificate(der)
+
+
+@contextmanager
+def _any_serial_number() -> Iterator[None]:
+    """Ignore the warning about the serial number 0, which some public CAs have, and which users cannot change."""
+    # The filter is added and removed by hand, because `catch_warnings` would undo what another thread does to the filters.
     # An item of `warnings.filters` is (action, message, category, module, line).
     ignored = ("ignore", re.compile("Parsed a (negative )?serial number"), Warning, re.compile(__name__), 0)
     filters = cast("list[object]", warnings.filters)
     filters.insert(0, ignored)
     try:
-        return x509.load_der_x509_certificate(der)
+        yield
     finally:
         with suppress(ValueError):  # the filters were reset
             filters.remove(ignored)

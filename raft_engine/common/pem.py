@@ -1,29 +1,22 @@
-"""Finds the certificates in a file as programs and editors write it, or says what the file holds
-instead.
-
-The certificates of a chain may come in any order. A file may be indented, lack line breaks, or be
-encoded as UTF-16.
+"""Says what a file holds instead of a certificate or a key in PEM form, and how to convert it.
 
 Source: RFC 7468.
 """
 
 from __future__ import annotations
 
-import binascii
 import codecs
 import re
 from pathlib import Path
 from shlex import quote
 from typing import Final, NamedTuple
 
-_BEGIN: Final = b"-----BEGIN CERTIFICATE-----"
+BEGIN: Final = b"-----BEGIN CERTIFICATE-----"
 _END: Final = b"-----END CERTIFICATE-----"
-_READABLE_BY_OPENSSL: Final = re.compile(rb"^%b *\r?\n(?:[A-Za-z0-9+/=]+ *\r?\n)+%b *\r?$" % (_BEGIN, _END), re.MULTILINE)
+_READABLE_BY_OPENSSL: Final = re.compile(rb"^%b *\r?\n(?:[A-Za-z0-9+/=]+ *\r?\n)+%b *\r?$" % (BEGIN, _END), re.MULTILINE)
 """A certificate with the line breaks that OpenSSL needs, and without indentation."""
-_ESCAPED_LINE_END: Final = re.compile(rb"\\[nr]")
-"""A backslash with `n` or `r`, as in a certificate that was copied from a JSON string."""
 _KEY: Final = re.compile(rb"^-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----\s*$", re.MULTILINE)
-_UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_BEGIN_IN_UTF_16: Final = "BEGIN".encode("utf-16-le")
 _PKCS_12: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x02\x01\x03", re.DOTALL)
 """The start of a PKCS#12 file: an ASN.1 sequence, its length, and the version 3."""
 _PKCS_7: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", re.DOTALL)
@@ -39,32 +32,10 @@ class Defect(NamedTuple):
     remedy: str
 
 
-def certificates_in(data: bytes) -> tuple[bytes, ...]:
-    """Return each certificate as DER. UTF-16, indentation, and missing or escaped line ends are
-    accepted.
-
-    Raises:
-        ValueError: One of the certificates is damaged.
-    """
-    if data.startswith(_UTF_16):
-        data = data.decode("utf-16", "replace").encode()
-    certificates = []
-    blocks = data.split(_BEGIN)[1:]
-    for number, block in enumerate(blocks, 1):
-        base64_text, end_marker, _ = block.partition(_END)
-        if not end_marker:
-            raise ValueError(f"certificate {number} in it is cut off")
-        try:
-            certificates.append(binascii.a2b_base64(_ESCAPED_LINE_END.sub(b"", base64_text)))
-        except binascii.Error as error:
-            raise ValueError(f"certificate {number} in it is damaged: {error}") from error
-    return tuple(certificates)
-
-
 def is_readable_by_openssl(data: bytes) -> bool:
-    """Return whether OpenSSL finds the same certificates in the file as `certificates_in`."""
+    """Return whether OpenSSL, which is stricter about white space than `cryptography`, finds every certificate in a file."""
     text = data.removeprefix(codecs.BOM_UTF8)
-    return not data.startswith(_UTF_16) and len(_READABLE_BY_OPENSSL.findall(text)) == text.count(_BEGIN)
+    return len(_READABLE_BY_OPENSSL.findall(text)) == text.count(BEGIN)
 
 
 def why_no_certificate(path: Path, data: bytes) -> Defect:
@@ -104,8 +75,6 @@ def why_no_key(path: Path, data: bytes) -> Defect | None:
             "lacks a line break before or after its key",
             "put each -----BEGIN and -----END on a line of its own, not indented",
         )
-    if data.startswith(_UTF_16):
-        return Defect("is in UTF-16", f"convert it: iconv -f UTF-16 -t UTF-8 {file} > NEW")
     if _PKCS_12.match(data):
         return Defect("is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nocerts -nodes -out NEW")
     return _why_not_pem(file, data, "pkey") or Defect(
@@ -115,9 +84,11 @@ def why_no_key(path: Path, data: bytes) -> Defect | None:
 
 
 def _why_not_pem(file: str, data: bytes, command: str) -> Defect | None:
-    """Return the problem and the remedy for an empty, base64 or DER file. `command` is the subcommand of `openssl`."""
+    """Return the problem and the remedy for a file that is not PEM. `command` is the subcommand of `openssl`."""
     if not data.strip():
         return Defect("is empty", "copy the file again")
+    if _BEGIN_IN_UTF_16 in data:
+        return Defect("is in UTF-16", f"save the file as UTF-8: iconv -f UTF-16 -t UTF-8 {file} > NEW")
     if data.lstrip().startswith(_BEGIN_IN_BASE64):
         return Defect(
             "is PEM that was encoded again in base64, as in a Kubernetes secret", f"decode it: base64 -d {file} > NEW"

@@ -335,8 +335,8 @@ def _regular_chain(own: Credentials, cert: Path) -> Iterator[Path]:
             copy.flush()
         except OSError as error:
             raise TlsFileError(
-                f"{cert} has an unusual order, encoding or line end, and a corrected copy cannot be written: {_error_text(error)}",
-                "set TMPDIR, or put the certificate before its intermediates, in ASCII, each -----BEGIN on a new line",
+                f"{cert} has an unusual order or line end, and a corrected copy cannot be written: {_error_text(error)}",
+                "set TMPDIR, or put the certificate before its intermediates, each -----BEGIN on a new line",
             ) from error
         yield Path(copy.name)
 

@@ -13,19 +13,18 @@ import asyncio
 import time
 from collections.abc import Callable
 from time import clock_gettime
-from typing import Final
 
 from raft_engine.types.ids import Millis
 
 RETRY_AFTER_STALL_S = 0.001
-_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""This clock continues while the machine is suspended, so that a lease that ended meanwhile is not
-treated as valid."""
 
 
 def now_ms() -> Millis:
-    """Return the time since the machine was booted, in milliseconds; it never decreases."""
-    return clock_gettime(_CLOCK) * 1000.0
+    """Return the time since the machine was booted, in milliseconds; it never decreases.
+
+    This clock continues while the machine is suspended, so that a lease that ended meanwhile is not treated as valid.
+    """
+    return clock_gettime(time.CLOCK_BOOTTIME) * 1000.0
 
 
 class Ticker:

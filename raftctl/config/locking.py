@@ -5,14 +5,14 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raft_engine.common.system.durable import keep_attributes, sync_directory
+from raft_engine.common.system.atomic_file import NotDurableError, atomic_file
+from raft_engine.common.system.durable import keep_attributes
 from raftctl.config.warning import warn
 
 _CANNOT_REPLACE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
@@ -73,25 +73,11 @@ def replace_file(target: Path, data: bytes) -> None:
     A file that cannot be replaced, such as a mount point, is overwritten instead.
     """
     try:
-        _replace_by_renaming(target, data)
+        # If only the sync of the directory fails, the new file is in place, so no error may say that nothing was written.
+        with suppress(NotDurableError), atomic_file(target, inherit=inherit) as file:
+            file.write(data)
     except OSError as error:
         if error.errno not in _CANNOT_REPLACE or not target.exists():
             raise
         with target.open("wb") as file:
             write_synced(file, data)
-        return
-    with suppress(OSError):  # the new file is in place, so an error must not report that nothing was written
-        sync_directory(target.parent)
-
-
-def _replace_by_renaming(target: Path, data: bytes) -> None:
-    """Write a temporary file beside `target`, and give it that name. After a failure, no temporary file is left."""
-    handle, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}-")
-    try:
-        with os.fdopen(handle, "wb") as file:
-            inherit(handle, target)
-            write_synced(file, data)
-        Path(name).replace(target)
-    except BaseException:
-        Path(name).unlink(missing_ok=True)
-        raise

@@ -34,7 +34,7 @@ def read_bytes(path: Path | str, limit: int = BYTES_MAX) -> bytes:
 
 
 def read_text(path: Path | str) -> str:
-    """Return the text of a file, in whichever encoding the file was saved.
+    """Return the text of a file, or of standard input for `-`.
 
     Raises:
         FileNotFoundError: There is no such file.

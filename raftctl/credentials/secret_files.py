@@ -8,13 +8,12 @@ and a link to it stays a link.
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raft_engine.common.system.durable import sync_directory
+from raft_engine.common.system.atomic_file import atomic_file
 from raftctl import signals
 from raftctl.advice import Hint
 from raftctl.config.locking import inherit, write_synced
@@ -24,8 +23,6 @@ from raftctl.text import listed
 
 SECRET: Final = 0o600
 PUBLIC: Final = 0o644
-_WITHOUT_HARD_LINKS: Final = frozenset({errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK})
-"""The errors of file systems without hard links."""
 
 
 class NewFile(NamedTuple):
@@ -102,23 +99,18 @@ def _write_together(files: Sequence[NewFile], first: Sequence[Callable[[], None]
     Signals are deferred once the temporary files are written, so that Ctrl-C cannot leave only some of the files
     replaced.
     """
-    drafts = [(file.path.with_name(f".{file.path.name}.{os.getpid()}"), file) for file in files]
     new_directories = {file.path.parent for file in files if not os.path.lexists(file.path.parent)}
     try:
-        for draft, file in drafts:
-            file.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            _write_draft(draft, file)
-        with signals.deferred():
-            for call in first:
-                call()
-            for draft, file in drafts:
-                _put(draft, file.path, replaces=replaces)
-            for directory in {file.path.parent for file in files}:
-                sync_directory(directory)
+        with contextlib.ExitStack() as drafts:
+            for file in reversed(files):  # the stack names the last draft first
+                file.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+                draft = drafts.enter_context(atomic_file(file.path, file.mode, replaces=replaces, inherit=inherit))
+                write_synced(draft, file.contents)
+            with signals.deferred():
+                for call in first:
+                    call()
+                drafts.close()
     finally:
-        for draft, _file in drafts:
-            with contextlib.suppress(OSError):
-                draft.unlink()
         for directory in new_directories:
             with contextlib.suppress(OSError):
                 directory.rmdir()  # removes the directory only if a failure left it empty
@@ -138,30 +130,3 @@ def _behind_symlink(path: Path) -> Path:
         if link_owner in {0, os.geteuid(), target_owner}:
             return path.resolve()
     return path
-
-
-def _write_draft(draft: Path, file: NewFile) -> None:
-    draft.unlink(missing_ok=True)  # a killed process with the same pid may have left this file
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, file.mode)
-    with os.fdopen(descriptor, "wb") as opened:
-        inherit(descriptor, file.path)  # the owner, group and mode of the file that it replaces
-        write_synced(opened, file.contents)
-
-
-def _put(draft: Path, path: Path, *, replaces: bool) -> None:
-    """Give a temporary file its final name.
-
-    Raises:
-        FileExistsError: The name is taken.
-    """
-    if replaces:
-        draft.replace(path)
-        return
-    try:
-        os.link(draft, path)  # unlike a rename, this fails if the name is taken
-    except OSError as error:
-        if error.errno not in _WITHOUT_HARD_LINKS:
-            raise
-        if os.path.lexists(path):
-            raise FileExistsError(errno.EEXIST, "exists", str(path)) from error
-        draft.replace(path)

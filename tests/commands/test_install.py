@@ -192,7 +192,7 @@ def test_cluster_apply_keeps_a_line_that_install_has_delivered(host):
 @pytest.mark.parametrize("is_deletion_killed", [False, True])
 def test_a_killed_installation_knows_the_lines_that_it_has_delivered(host, monkeypatch, is_deletion_killed):
     def die(file, _target):
-        if file.name == ".tokens.new":
+        if _target.name == "tokens":
             if not is_deletion_killed:
                 rename(file, _target)
             raise SystemExit

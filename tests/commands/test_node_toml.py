@@ -10,6 +10,7 @@ import tomllib
 
 import pytest
 
+from raft_engine.common.installer.machine import InstallError
 from raft_engine.common.settings.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
 from raft_engine.common.texts.text import UnreadableTextError
 from raft_engine.server.node_config import load_node_config
@@ -21,7 +22,7 @@ from tests.commands.installed_host import Host, append, describe
 BEAT = "\n[raft]\nheartbeat_interval_ms = 41\n"
 FORMS = {
     "TOML 1.1": lambda text: f"raft = {{\n heartbeat_interval_ms = 41, }}\n{text}".encode(),
-    "UTF-16": lambda text: (text + BEAT).encode("utf-16"),
+    "a byte order mark": lambda text: (text + BEAT).encode("utf-8-sig"),
     "old line endings": lambda text: (text + BEAT).replace("\n", "\r").encode(),
     "appended": lambda text: (text + marked_as_inherited(BEAT.replace("41", "42")) + BEAT).encode(),
 }
@@ -68,6 +69,27 @@ def test_the_driver_ssh_finds_the_node_in_every_form(tmp_path, form, head):
     script = ssh._IF_THIS_NODE.replace("/etc/raft", str(tmp_path))
     words = ["sh", "-c", script, "sh", "another node", "", "true"]
     assert subprocess.run(words, capture_output=True, check=False).stdout == b"this machine has node 1 of cluster orders\n"
+
+
+def test_the_driver_ssh_stops_no_node_that_could_not_read_its_settings_again(tmp_path):
+    (tmp_path / "node.toml").write_text('cluster = "orders"\nnode_id = 1\n', "utf-16")
+    script = ssh._IF_THIS_NODE.replace("/etc/raft", str(tmp_path))
+    done = subprocess.run(
+        ["sh", "-c", script, "sh", "node 1 of cluster orders", "", "true"], capture_output=True, check=False
+    )
+    assert (done.returncode, done.stdout.decode()) == (ssh._NOT_UTF_8, f"{tmp_path}/node.toml is not UTF-8\n")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["node.toml", "tokens", "ca.crt"])
+def test_a_file_in_utf_16_on_the_machine_ends_a_delivery_before_any_change(tmp_path, monkeypatch, capsys, name):
+    host = Host(tmp_path, monkeypatch, capsys)
+    host.install()
+    file = host.etc / name
+    file.write_bytes(wide := file.read_text().encode("utf-16"))
+    with pytest.raises(InstallError, match=f"{name}, line 1.*save the file as UTF-8"):
+        host.deliver()
+    assert file.read_bytes() == wide
 
 
 @pytest.mark.parametrize("header", ["", "[raft]\n"])

@@ -247,19 +247,21 @@ def test_an_expired_intermediate_is_named_to_both_sides(authority, tmp_path):
     assert "when the intermediate certificate CN=Issuing expires" in here.detail
 
 
+def in_utf_16(*parts):
+    return b"".join(parts).decode().encode("utf-16")
+
+
 FORMS = {
     "no line end": lambda *parts: b"".join(part.rstrip() for part in parts),
     "reversed": lambda *parts: b"".join(reversed(parts)),
-    "UTF-16": lambda *parts: b"".join(parts).decode().encode("utf-16"),
     "indented": lambda *parts: b"  " + b"".join(parts).replace(b"\n", b"\n  "),
-    "escaped": lambda *parts: b"".join(parts).replace(b"\n", b"\\n"),
     "one line": lambda *parts: b"".join(parts).replace(b"\n", b" "),
     "Windows": lambda *parts: b"\xef\xbb\xbf" + b"".join(parts).replace(b"\n", b"\r\n"),
 }
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_certificates_in_another_order_or_encoding_work(authority, tmp_path, form):
+def test_certificates_in_another_order_or_layout_work(authority, tmp_path, form):
     issuing = Authority(tmp_path, "Issuing", issuer=authority)
     cert, key = issuing.node(1)
     cert.write_bytes(FORMS[form](cert.read_bytes(), issuing.pem, authority.pem))
@@ -273,7 +275,9 @@ def test_certificates_in_another_order_or_encoding_work(authority, tmp_path, for
     ("write", "cause"),
     [
         (lambda ca: b"", "is empty"),
-        (lambda ca: ca.pem + ca.pem[:100], "certificate 2 in it is cut off"),
+        (lambda ca: ca.pem + ca.pem[:100], "cut off"),
+        (lambda ca: ca.pem.decode().encode("utf-16"), "UTF-16"),
+        (lambda ca: ca.pem.replace(b"\n", b"\\n"), "damaged"),
         (lambda ca: base64.b64encode(ca.pem), "base64"),
         (lambda ca: ca.pem.replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE"), "TRUSTED CERTIFICATE"),
         (lambda ca: ca.certificate.public_bytes(serialization.Encoding.DER), "DER"),
@@ -293,10 +297,10 @@ def test_the_form_of_a_file_that_cannot_be_used_is_named(authority, tmp_path, wr
     assert cause in str(raised.value).removeprefix(str(tmp_path))
 
 
-@pytest.mark.parametrize(("form", "cause"), [("no line end", "lacks a line break"), ("UTF-16", "is in UTF-16")])
+@pytest.mark.parametrize(("form", "cause"), [(FORMS["no line end"], "lacks a line break"), (in_utf_16, "is in UTF-16")])
 def test_the_form_of_a_key_that_cannot_be_used_is_named(authority, form, cause):
     cert, key = authority.node(8)
-    key.write_bytes(FORMS[form](cert.read_bytes(), key.read_bytes()))
+    key.write_bytes(form(cert.read_bytes(), key.read_bytes()))
     with pytest.raises(TlsFileError, match=cause):
         read_credentials(cert, key, None)
 
@@ -307,7 +311,7 @@ def test_the_form_of_a_key_that_cannot_be_used_is_named(authority, form, cause):
 def test_openssl_finds_the_same_certificates_in_a_regular_file(authority, data):
     pieces = st.sampled_from([authority.pem, authority.pem.rstrip(), b"\n", b"\r\n", b" ", b"text", b"\xef\xbb\xbf"])
     text = b"".join(data.draw(st.lists(pieces, max_size=5)))
-    found = pem.certificates_in(text)
+    found = [one.der for one in read_certificates(text)]
     assert len(found) == text.count(b"BEGIN")
     if found and pem.is_readable_by_openssl(text):
         (authority.folder / "drawn").write_bytes(text)

@@ -12,7 +12,6 @@ has seen revoked. A bare *id*, such as "1a2b3c4d", stands for a revocation.
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import re
 import ssl
@@ -34,12 +33,7 @@ _CLIENT_LINE: Final = (
     r"(\w+)\s+(\S+)\s+"  # the role and the owner
     r"(?:sha256:(\w{8})|cert:(\S+))"  # the start of a token's digest, or the name in a certificate
 )
-_CERTIFICATE: Final = re.compile(
-    r"-BEGINCERTIFICATE-+"
-    r"((?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2,3}==?)?)"  # base64: groups of four, of which the last may be padded
-    r"-"  # the start of the END line
-)
-"""Matches a certificate in a PEM file from which all white space is removed."""
+_CERTIFICATE: Final = re.compile(f"{ssl.PEM_HEADER}[^-]+{ssl.PEM_FOOTER}")
 
 
 class CredentialHistory(NamedTuple):
@@ -121,10 +115,12 @@ def _client_name(first_word: str, second_word: str, credential: str) -> str:
 
 def _certificates_in(text: str) -> dict[str, bytes]:
     """Return the certificates of a file by their names, in the file's order."""
-    without_space = "".join(text.split())
-    bodies = _CERTIFICATE.findall(without_space)
-    decoded = [base64.b64decode(body + "=") for body in bodies]  # the pattern admits a body that lacks one "="
-    return {f"certificate sha256:{hashlib.sha256(der).hexdigest()[:16]}": der for der in decoded}
+    certificates = {}
+    for block in _CERTIFICATE.findall(text):
+        with suppress(ValueError):  # a damaged certificate admits no client
+            der = ssl.PEM_cert_to_DER_cert(block)
+            certificates[f"certificate sha256:{hashlib.sha256(der).hexdigest()[:16]}"] = der
+    return certificates
 
 
 def _history_in(text: str) -> set[str]:

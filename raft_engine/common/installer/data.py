@@ -45,8 +45,8 @@ def check_node(request: Request, cluster: object, node: object, where: Path) -> 
 def identity_in(directory: Path) -> dict[str, Any]:
     """Return the fields of a directory's identity. There are none if the file is missing or damaged."""
     try:
-        identity = json.loads(text_of(directory / _IDENTITY))["identity"]
-    except (ValueError, LookupError, TypeError):
+        identity = json.loads((directory / _IDENTITY).read_bytes())["identity"]
+    except (FileNotFoundError, NotADirectoryError, ValueError, LookupError, TypeError):
         return {}
     return identity if isinstance(identity, dict) else {}
 

@@ -12,13 +12,15 @@ from typing import Any, Final
 
 from raft_engine.common.installer.differences import Difference
 from raft_engine.common.settings.service_layout import SERVICE_CONFIG, SERVICE_USER
-from raft_engine.common.system.durable import keep_attributes, sync, sync_directory
+from raft_engine.common.system.atomic_file import atomic_file, rename_durably
 from raft_engine.common.texts.text import UnreadableTextError, decode
 
 ROOT: Final = Path(os.environ.get("RAFT_INSTALL_ROOT", "/"))
 """The variable lets tests use a directory as a machine."""
 ETC: Final = ROOT / Path(SERVICE_CONFIG).parent.relative_to("/")
 UNITS: Final = ROOT / "etc/systemd/system"
+_WRITER: Final = "install"
+"""One installation runs at a time, so all use one name for a draft, and replace the draft of a killed installation."""
 
 
 class InstallError(Exception):
@@ -179,29 +181,25 @@ class Changes:
 
 
 def text_of(path: Path) -> str:
-    """Return the text of a file as the node reads it, or "" if there is no such file."""
-    data = path.read_bytes() if path.exists() else b""
+    """Return the text of a file as the node reads it, or "" if there is no such file.
+
+    Raises:
+        InstallError: The file is not in UTF-8.
+    """
     try:
-        return decode(data, str(path))
-    except UnreadableTextError:
-        return data.decode("utf-8-sig", "replace")
+        return decode(path.read_bytes() if path.exists() else b"", str(path))
+    except UnreadableTextError as error:
+        raise InstallError(f"{error}; {error.hint}") from error
 
 
 def write(path: Path, text: str) -> None:
     """Replace a file atomically and durably. A new file in /etc/raft is readable only by the service."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    new = path.with_name(f".{path.name}.new")
-    new.unlink(missing_ok=True)
     is_unit = path.is_relative_to(UNITS)
-    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644 if is_unit else 0o600), "wb") as file:
+    with atomic_file(path, 0o644 if is_unit else 0o600, writer=_WRITER) as file:
         if not is_unit:
             os.fchown(file.fileno(), int(run("id", "-u", SERVICE_USER)), -1)
-        keep_attributes(file.fileno(), path)
         file.write(text.encode())
-        file.flush()
-        sync(file.fileno())
-    new.replace(path)
-    sync_directory(path.parent)
 
 
 def link(path: Path, target: Path) -> None:
@@ -210,8 +208,7 @@ def link(path: Path, target: Path) -> None:
     new = path.with_name(f".{path.name}.new")
     new.unlink(missing_ok=True)
     new.symlink_to(target)
-    new.replace(path)
-    sync_directory(path.parent)
+    rename_durably(new, path)
 
 
 def run(*words: str | Path, check: bool = True, cwd: str | None = None) -> str:

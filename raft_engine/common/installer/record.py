@@ -9,7 +9,7 @@ import json
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final
 
-from raft_engine.common.installer.machine import ETC, text_of, write
+from raft_engine.common.installer.machine import ETC, write
 from raft_engine.common.installer.settings import Settings
 
 RECORD_FILE: Final = ETC / "installed.json"
@@ -85,12 +85,12 @@ class Record:
 
 def load_record() -> Record:
     try:
-        values = _fields_of(json.loads(text_of(RECORD_FILE)), Record)
+        values = _fields_of(json.loads(RECORD_FILE.read_bytes()), Record)
         if values.get("previous") is not None:
             values["previous"] = Previous(**_fields_of(values["previous"], Previous))
         origins = dict(values.get("origins", {}))
         values["origins"] = {name: [Origin(**_fields_of(one, Origin)) for one in origins[name]] for name in origins}
-    except (ValueError, TypeError):
+    except (FileNotFoundError, ValueError, TypeError):
         return Record()
     return Record(**values)
 

@@ -118,5 +118,5 @@ def keep_attributes(descriptor: int, target: Path) -> bool:
 
 
 def blocks_read() -> int:
-    """Return how many blocks this thread has read from a disk. Systems other than Linux count the whole process."""
-    return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock
+    """Return how many blocks this thread has read from a disk."""
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock

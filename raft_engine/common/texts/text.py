@@ -1,26 +1,18 @@
-"""Text files as editors save them: with a byte-order mark, in UTF-16, with any line ending.
+"""Reads text files in UTF-8, with or without a byte-order mark, and with any line ending.
 
-Any unambiguous encoding is accepted. For other code pages the error names the position and the
-remedy. `printable` makes foreign text safe for terminals and logs, and `parse_toml` explains the mistakes
-that come from pasting TOML.
+For another encoding, the error names the position and the remedy. `printable` makes foreign text safe for
+terminals and logs, and `parse_toml` explains the mistakes that come from pasting TOML.
 """
 
 from __future__ import annotations
 
-import codecs
 import re
 from pathlib import Path
 from typing import Any, Final
 
 BYTES_MAX: Final = 1024 * 1024
 """The settings of a large cluster need a hundredth of this size. Parsing 100 MB would take half a minute."""
-_BYTE_ORDER_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
+SAVE_AS_UTF_8: Final = "save the file as UTF-8"
 _TYPOGRAPHIC: Final = {
     **dict.fromkeys("\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb", "typographic quotes"),
     **dict.fromkeys("\u00a0\u202f", "a no-break space"),
@@ -51,18 +43,19 @@ def decode(data: bytes, name: str) -> str:
         name: The name of the file in messages.
 
     Raises:
-        UnreadableTextError: The encoding is unknown or invalid.
+        UnreadableTextError: The data is not text in UTF-8.
     """
-    encoding, mark_bytes = encoding_of(data)
-    return _decoded(data[mark_bytes:], encoding, name)
-
-
-def encoding_of(head: bytes) -> tuple[str, int]:
-    """Return the encoding of a file that begins with `head`, and the length of its byte-order mark."""
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if head.startswith(mark):
-            return encoding, len(mark)
-    return _encoding_without_mark(head), 0
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        place = _place_after(error.object[: error.start].decode())
+        raise UnreadableTextError(
+            f"{name}, {place}: byte 0x{error.object[error.start]:02x} is not UTF-8", SAVE_AS_UTF_8
+        ) from error
+    if "\0" in text:  # UTF-16 without a byte-order mark is valid UTF-8, but every other byte is zero
+        place = _place_after(text.partition("\0")[0])
+        raise UnreadableTextError(f"{name}, {place}: byte 0x00 is not text", SAVE_AS_UTF_8)
+    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def read_text(path: Path) -> str:
@@ -124,30 +117,10 @@ def _escaped(character: str) -> str:
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
 
 
-def _encoding_without_mark(data: bytes) -> str:
-    """Return the encoding of text without a byte-order mark. In UTF-16, every other byte of plain
-    text is zero.
-    """
-    head = data[:200]
-    if len(head) >= 2 and b"\0" in head:
-        if not any(head[0::2]):
-            return "utf-16-be"
-        if not any(head[1::2]):
-            return "utf-16-le"
-    return "utf-8"
-
-
-def _decoded(data: bytes, encoding: str, name: str) -> str:
-    try:
-        text = data.decode(encoding)
-    except UnicodeDecodeError as error:
-        readable = data[: error.start].decode(encoding)
-        line = readable.count("\n") + 1
-        column = len(readable) - readable.rfind("\n")
-        wrong = f"{name}, line {line}, character {column}: byte 0x{data[error.start]:02x} is not {encoding.upper()}"
-        guess = " (Windows-1252 or Latin-1?)" if encoding == "utf-8" else ""
-        raise UnreadableTextError(f"{wrong}{guess}", "save the file as UTF-8") from error
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+def _place_after(text: str) -> str:
+    line = text.count("\n") + 1
+    column = len(text) - text.rfind("\n")
+    return f"line {line}, character {column}"
 
 
 def _typographic(lines: list[str], error_line: int) -> str:

@@ -20,7 +20,7 @@ KERNEL_UNSENT_BYTES: Final = 64 * 1024
 read, and they count against a container's memory. The bytes in flight are not limited.
 """
 _KERNEL_DEFAULT: Final = 0
-_TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+_TCP_NOTSENT_LOWAT: Final = 25
 """A Python that was built with old Linux headers, such as conda's, lacks the name."""
 
 

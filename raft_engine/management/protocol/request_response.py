@@ -11,14 +11,12 @@ import asyncio
 import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, MutableMapping
-from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote_to_bytes
 
 import msgspec
 
 from raft_engine.common.texts.quantities import seconds
-from raft_engine.common.texts.text import UnreadableTextError, decode
 from raft_engine.management.protocol.access import Security, host_name
 from raft_engine.management.protocol.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
 from raft_engine.management.protocol.schema import ExpectBody
@@ -50,10 +48,6 @@ _BROKEN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 """A % that two hex digits do not follow."""
 _IDEMPOTENCY_KEY: Final = re.compile(rb"(?! )[\x20-\x7e]{1,255}(?<! )")
 """From 1 to 255 printable ASCII characters, of which neither the first nor the last is a space."""
-_BASE64_FIELD: Final = re.compile(r'("value_base64"\s*:\s*")([^"]*)')
-"""The JSON field `value_base64`. The groups are everything up to the opening quote of its value, and the value."""
-_LINE_BREAK: Final = re.compile(r"\\[rn]|\s")
-"""A line break that is escaped as in JSON, or any white space."""
 _LISTS: Final = {"if_match", "if_none_match", "transfer_encoding", "upgrade", "expect", "x_forwarded_for"}
 """Headers that may be split into several lines (RFC 9110 5.3)."""
 
@@ -368,32 +362,11 @@ def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -
             detail = f"the content type is {shown}"
             raise ProblemError("unsupported_media_type", detail, hint="send the header Content-Type: application/json")
     try:
-        return decoder.decode(body or b"{}")
+        return decoder.decode(body.decode("utf-8-sig") or "{}")
     except UNREADABLE as error:
-        # Try again without what some tools add. If that fails too, the first error is reported.
-        plain = _plain_json(body)
-        if plain != body:
-            with suppress(*UNREADABLE):
-                return decoder.decode(plain)
         # The decoder quotes names from the client, which may not be valid text.
         quoted = str(error)[:300].encode("utf-8", "replace").decode()
         raise malformed(f"the body is invalid: {quoted}") from error
-
-
-def _plain_json(body: bytes) -> bytes:
-    """Return a body without the additions of PowerShell and `base64 FILE`. The result is UTF-8
-    without a byte-order mark, and its base64 has no line breaks.
-    """
-    try:
-        text = decode(body, "the body")
-    except UnreadableTextError:
-        return body
-    return _BASE64_FIELD.sub(_without_line_breaks, text).encode()
-
-
-def _without_line_breaks(base64_field: re.Match[str]) -> str:
-    up_to_value, value = base64_field.groups()
-    return f"{up_to_value}{_LINE_BREAK.sub('', value)}"
 
 
 def json_reply(value: object, status: int = 200, headers: tuple[tuple[bytes, bytes], ...] = ()) -> Reply:

@@ -20,7 +20,8 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from raft_engine.common.system.durable import WRITE_BEHIND_BYTES, drop_cache, sync, sync_directory, write_behind
+from raft_engine.common.system.atomic_file import NotDurableError, rename_durably
+from raft_engine.common.system.durable import WRITE_BEHIND_BYTES, drop_cache, sync, write_behind
 from raft_engine.common.system.paths import is_pipe
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
@@ -315,17 +316,15 @@ class UnfinishedFile:
         """Give the file its name, durably."""
         try:
             inherit(self._descriptor, final)  # keeps the owner and permissions of a file that is replaced
-            self.path.replace(final)
+            rename_durably(self.path, final)
+        except NotDurableError as error:
+            message = f"{final} was saved, but a power failure may lose it: its directory cannot be synced: {error.strerror}"
+            raise CtlError("target_failed", message, hint=_HINT_IF_UNWRITABLE) from error
         except OSError as error:
             self.remove()
             is_mounted = error.errno in {errno.EBUSY, errno.EXDEV}
             hint = "if it is a mounted file, mount its directory instead" if is_mounted else _HINT_IF_UNWRITABLE
             raise _failed(final, f"cannot be replaced: {error.strerror}", hint) from error
-        try:
-            sync_directory(final.parent)
-        except OSError as error:
-            message = f"{final} was saved, but a power failure may lose it: its directory cannot be synced: {error.strerror}"
-            raise CtlError("target_failed", message, hint=_HINT_IF_UNWRITABLE) from error
 
     def remove(self) -> None:
         with contextlib.suppress(OSError):

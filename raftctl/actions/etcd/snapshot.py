@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raft_engine.common.system.durable import sync_directory
+from raft_engine.common.system.atomic_file import atomic_file
 from raftctl.actions.backups.backup_target import refuse_pipe
 from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.actions.triggers import reachable_status
@@ -120,19 +120,11 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
         CtlError: The snapshot is `damaged`, or the file cannot be written. An older file at `path` is then
             kept.
     """
-    part = path.with_name(f"{path.name}.{os.getpid()}.part")
-    with os_errors_as("target_failed", f"{path} cannot be written", hint="name another file"):
-        try:
-            with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                size, sha256 = checked(pieces, file.write, "nothing was saved: the snapshot", "try again")
-                inherit(file.fileno(), path)
-                file.flush()
-                os.fsync(file.fileno())
-            part.replace(path)
-        finally:
-            part.unlink(missing_ok=True)
-        sync_directory(path.parent)
-    return size, sha256
+    with (
+        os_errors_as("target_failed", f"{path} cannot be written", hint="name another file"),
+        atomic_file(path, inherit=inherit) as file,
+    ):
+        return checked(pieces, file.write, "nothing was saved: the snapshot", "try again")
 
 
 def is_snapshot(stream: BinaryIO) -> bool:

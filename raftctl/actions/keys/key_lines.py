@@ -9,7 +9,7 @@ A file is read to its end before any of it is used. SQLite sorts the lines in a 
 input may be a pipe, and may be larger than memory. The format is described in docs/internals/formats.md.
 
 Files without the tabs, such as the output of `jq`, are read as they are. `kv import` reads lines in any
-order, in UTF-8 or UTF-16, and skips empty ones. If a line has both the base64 and the text form of a
+order, in UTF-8, and skips empty ones. If a line has both the base64 and the text form of a
 field, the base64 form is used, and a text that contradicts it is reported.
 The lines of `kv list -o jsonl` are accepted too, and their `revision` is
 ignored. Those that have `"expiring": true` or `ttl_ms` are skipped, and those with `"expiring": null` are counted, because
@@ -24,11 +24,10 @@ import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain
-from typing import BinaryIO, Final, NamedTuple, cast
+from typing import BinaryIO, Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.texts.text import encoding_of
 from raftctl.actions.keys.foreign_exports import CONSUL, ETCD, HEAD_CHARACTERS, ForeignExport, read_export, source_of
 from raftctl.actions.keys.key_changes import no_room
 from raftctl.advice import FILE, Advice, Command, Hint
@@ -50,6 +49,8 @@ _FORM: Final = Advice(
     "an array for Consul is read as base64 if it has flags: jq 'map(.flags //= 0)' FILE",
 )
 _INDENTED_DOCUMENT: Final = re.compile(r'\{\n\s*"schema": "raftctl/')
+_NOT_UTF_8: Final = re.compile(r"[\x00\udc80-\udcff]")
+"""Matches an invalid byte, or a zero byte as in UTF-16."""
 _FOREIGN_FIELD: Final = re.compile(r'"(flags|header|create_revision|mod_revision)"\s*:')
 _UNCONVERTED: Final = f"import the output of {CONSUL} or {ETCD} as it is, so that its base64 is decoded"
 """The hint for a line that was taken from such a file. Whether its value is still in base64 cannot be known."""
@@ -263,17 +264,15 @@ def _check_repeated_key(database: sqlite3.Connection, key: bytes, value: bytes, 
 
 
 def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
-    """Yield the lines in whichever encoding they were saved; invalid bytes become lone surrogates."""
+    """Yield the lines. Bytes that are not UTF-8 become lone surrogates."""
     try:
-        encoding, byte_order_mark_size = encoding_of(cast("io.BufferedReader", stream).peek(4))
-        stream.read(byte_order_mark_size)
-        text = io.TextIOWrapper(stream, encoding, "surrogateescape")
+        text = io.TextIOWrapper(stream, "utf-8-sig", "surrogateescape")
         try:
             while line := text.readline(LINE_CHARACTERS_MAX + 1):
                 yield line
         finally:
             text.detach()  # otherwise the wrapper would close standard input
-    except (OSError, UnicodeError) as error:
+    except OSError as error:
         raise usage(f"{name} cannot be read: {error}") from error
 
 
@@ -281,11 +280,11 @@ def _decoded(text: str, place: _Place, number: int) -> _Line:
     """Return the fields of the line `number`."""
     if len(text) > LINE_CHARACTERS_MAX:
         raise _wrong(place, number, f"the line has more than {LINE_CHARACTERS_MAX:,} characters")
+    if _NOT_UTF_8.search(text):
+        hint = Advice("unpack the file, or save it as UTF-8", "for a backup", Command("backup restore-keys", FILE))
+        raise _wrong(place, number, "the line is not UTF-8", hint)
     try:
         line = _decode(text.removeprefix("\ufeff"))  # in joined files, any line may have a byte order mark
-    except UnicodeError as error:
-        hint = Advice("unpack the file, or save it as UTF-8", "for a backup", Command("backup restore-keys", FILE))
-        raise _wrong(place, number, "the line is not UTF-8", hint) from error
     except (msgspec.MsgspecError, RecursionError) as error:
         raise _wrong(place, number, str(error), _UNCONVERTED if _FOREIGN_FIELD.search(text) else _FORM) from error
     return line.data or line

@@ -24,7 +24,6 @@ import typer
 
 from raft_engine.common.certificates import utc
 from raft_engine.common.installer.clients import revoked_in
-from raft_engine.common.installer.machine import text_of
 from raft_engine.common.settings.token_lines import ROLES, TokenLine, owner_of, shown_prefixes, tag_of
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
@@ -34,6 +33,7 @@ from raftctl.cluster.models import NodeSettings
 from raftctl.commands.access.credential_steps import folder_at, tell_of_others, tell_of_tokens, to_apply
 from raftctl.commands.completers import typed_option
 from raftctl.commands.options import CertDirOption, LimitOption, argument, option
+from raftctl.config.file import text_of
 from raftctl.config.paths import path_of
 from raftctl.config.reading import read_text
 from raftctl.config.settings import Flags, Settings

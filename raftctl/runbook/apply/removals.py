@@ -20,13 +20,14 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.installer.machine import Report, Request, text_of
+from raft_engine.common.installer.machine import Report, Request
 from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.settings.token_lines import TokenLine
 from raftctl.actions.reports.inventory import Inventory, cluster_ids
 from raftctl.advice import Advice, Hint
 from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.observation import Observation
+from raftctl.config.file import text_of
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_notes import NOWHERE, TimerNote, changing_notes, notes_of
 from raftctl.errors import CtlError

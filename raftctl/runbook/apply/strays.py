@@ -12,10 +12,11 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from raft_engine.common.installer.clients import clients_in, revoked_in
-from raft_engine.common.installer.machine import Report, text_of
+from raft_engine.common.installer.machine import Report
 from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.settings.token_lines import TokenLine
 from raftctl.advice import Advice, Command
+from raftctl.config.file import text_of
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.tokens import TOKENS_FILE
 from raftctl.errors import CtlError

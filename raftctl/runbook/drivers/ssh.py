@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from raft_engine.common.settings.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_ENGINE, SERVICE_UNIT
+from raft_engine.common.texts.text import SAVE_AS_UTF_8
 from raftctl.advice import DIR, Advice, Command, OtherCommand
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
@@ -36,12 +37,15 @@ _LOGIN_S: Final = 10.0
 
 # The constants below make up the script `_IF_THIS_NODE`, which wraps every command. The script reads the node's id and
 # the cluster's name from node.toml, and the cluster's id from identity.json in the data directory. It compares them with
-# its arguments: `$1` is "node N of cluster NAME", and `$2` is the cluster id. It has two exit statuses of its own.
+# its arguments: `$1` is "node N of cluster NAME", and `$2` is the cluster id. It has three exit statuses of its own.
+_NOT_UTF_8 = 96
 _NOT_INSTALLED = 97
 _OTHER_NODE = 98
 
-_DEFINE_TEXT: Final = rf"text() {{ tr -d '\000' < {SERVICE_CONFIG} | tr '\r' '\n' | LC_ALL=C sed '1s/^[^ -~]*//'; }}"
-"""Defines `text`, which prints node.toml without the zero bytes of UTF-16 and without a byte order mark."""
+_DEFINE_TEXT: Final = rf"text() {{ tr '\r' '\n' < {SERVICE_CONFIG} | LC_ALL=C sed '1s/^[^ -~]*//'; }}"
+"""Defines `text`, which prints node.toml without a byte order mark."""
+_HAS_NO_ZERO_BYTE: Final = rf"[ $(tr -dc '\000' < {SERVICE_CONFIG} | wc -c) = 0 ]"
+"""Fails for a node.toml in UTF-16, with which the node would not start again."""
 
 _KEY: Final = r"[\"']?$1[\"']?"
 """Matches a key with or without quotes. Here `$1` is the argument of the shell function `setting`, not of the script."""
@@ -72,6 +76,7 @@ _IDS_AGREE: Final = '[ "${id:-$2}" = "${2:-$id}" ]'
 
 _IF_THIS_NODE: Final = f"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
+{_HAS_NO_ZERO_BYTE} || {{ echo {SERVICE_CONFIG} is not UTF-8; exit {_NOT_UTF_8}; }}
 {_DEFINE_TEXT}
 {_DEFINE_SETTING}
 id=$(cd /etc/raft && {_FIND_IDS} | {_FIRST_VALUE})
@@ -109,6 +114,8 @@ class SshDriver(CommandDriver):
             return stdout
         if status == _NOT_INSTALLED:
             hint = Advice("to install the service", Command("cluster apply", package=DIR))
+        elif status == _NOT_UTF_8:
+            hint = Advice(SAVE_AS_UTF_8)
         elif status == _OTHER_NODE:
             hint = Advice(f"check where ~/.ssh/config and DNS send {self.host}")
         else:

@@ -29,7 +29,7 @@ from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
 from raftctl.config.reading import read_bytes
 from raftctl.errors import CtlError, os_errors_as
-from raftctl.local_cluster import has_socket, listening_sockets
+from raftctl.local_cluster import pids_listening_at
 from raftctl.runbook.drivers.command import last_lines
 from raftctl.text import printable
 
@@ -235,14 +235,7 @@ def _pid_at(port: int) -> int | None:
 
     A process in a container is ignored, because its paths differ from ours.
     """
-    sockets = listening_sockets(port)
-    if not sockets:
-        return None
-    pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()]
-    for pid in pids:
-        if has_socket(pid, sockets) and _shares_our_namespaces(Path(f"/proc/{pid}")):
-            return pid
-    return None
+    return next((pid for pid in pids_listening_at(port) if _shares_our_namespaces(Path(f"/proc/{pid}"))), None)
 
 
 def _shares_our_namespaces(process: Path) -> bool:

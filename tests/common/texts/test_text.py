@@ -20,24 +20,24 @@ WRITTEN = 'cluster = "müller"\nnode_id = 1\n'
     [
         WRITTEN.encode(),
         codecs.BOM_UTF8 + WRITTEN.encode(),
-        codecs.BOM_UTF16_LE + WRITTEN.encode("utf-16-le"),
-        codecs.BOM_UTF16_BE + WRITTEN.encode("utf-16-be"),
-        codecs.BOM_UTF32_LE + WRITTEN.encode("utf-32-le"),
-        WRITTEN.encode("utf-16-le"),
-        WRITTEN.encode("utf-16-be"),
         WRITTEN.replace("\n", "\r\n").encode(),
         WRITTEN.replace("\n", "\r").encode(),
     ],
-    ids=["UTF-8", "a mark", "UTF-16", "big-endian", "UTF-32", "UTF-16 without a mark", "the same, big-endian", "CRLF", "CR"],
+    ids=["UTF-8", "a mark", "CRLF", "CR"],
 )
-def test_what_is_unambiguous_is_read(data):
+def test_utf_8_is_read_as_editors_save_it(data):
     assert decode(data, "node.toml") == WRITTEN
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_a_wide_encoding_is_refused_with_the_remedy(encoding):
+    with pytest.raises(UnreadableTextError, match=r"node\.toml, line 1") as caught:
+        decode("node_id = 1\n".encode(encoding), "node.toml")
+    assert caught.value.hint == "save the file as UTF-8"
+
+
 def test_an_old_code_page_is_named_with_its_place():
-    with pytest.raises(
-        UnreadableTextError, match=r"node.toml, line 2, character 4: byte 0xfc is not UTF-8 \(Windows-1252"
-    ) as caught:
+    with pytest.raises(UnreadableTextError, match=r"node.toml, line 2, character 4: byte 0xfc is not UTF-8") as caught:
         decode("a = 1\n# m\u00fcller\n".encode("cp1252"), "node.toml")
     assert caught.value.hint == "save the file as UTF-8"
 
@@ -78,9 +78,9 @@ def test_any_bytes_are_read_or_refused_in_words(data):
 @settings(max_examples=examples(200))
 @given(
     st.text(alphabet=st.characters(codec="utf-8", exclude_characters="\r\0\ufeff"), max_size=50),
-    st.sampled_from(["utf-8-sig", "utf-16", "utf-32"]),
+    st.sampled_from(["utf-8-sig", "utf-8"]),
 )
-def test_text_with_a_mark_comes_back_as_it_was(text, encoding):
+def test_text_comes_back_as_it_was(text, encoding):
     assert decode(text.encode(encoding), "file") == text
 
 
@@ -98,8 +98,7 @@ def test_a_markdown_fence_is_named():
     assert error.value.hint == "remove the lines with ```"
 
 
-@pytest.mark.parametrize(("encoding", "invalid"), [("utf-8", b"\xfc"), ("utf-16-le", b"\x00\xdc")])
-def test_the_position_of_an_invalid_byte_counts_characters(encoding, invalid):
-    data = "\ufeff\u010a = 1\n# größe".encode(encoding) + invalid
+def test_the_position_of_an_invalid_byte_counts_characters():
+    data = "\ufeff\u010a = 1\n# größe".encode() + b"\xfc"
     with pytest.raises(UnreadableTextError, match="line 2, character 8:"):
         decode(data, "node.toml")

@@ -65,6 +65,15 @@ def test_a_token_is_read_however_it_was_saved(cluster, raftctl, tmp_path, way):
     assert {"Bearer s3cret"} == {headers["authorization"] for headers in cluster.headers}
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+@pytest.mark.parametrize("line", ["status --token-file", "runbook validate", "kv import --yes", "status --cacert"])
+def test_a_file_in_utf_16_is_named_with_the_remedy(cluster, raftctl, tmp_path, line, encoding):
+    (tmp_path / "wide").write_text("-----BEGIN CERTIFICATE-----\n", encoding)
+    stderr = raftctl(line, str(tmp_path / "wide"), code=2 if "import" in line else 3).err
+    assert str(tmp_path / "wide") in stderr
+    assert "as UTF-8" in stderr
+
+
 def test_text_in_an_old_code_page_is_named_with_line_and_remedy(raftctl, tmp_path):
     raftctl.config.write_bytes(CONTEXT.encode("latin-1"))
     stderr = raftctl("context list", code=3).err
@@ -279,13 +288,11 @@ def test_a_switch_among_the_variables_can_be_off(cluster, raftctl, monkeypatch, 
 # -- secrets ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("token", ["s3cret\nother", "s3cret other", "s3cr\u00e9t", "s3cret\x00", "\x1bs3cret"])
+@pytest.mark.parametrize("token", ["s3cret\nother", "s3cret other", "s3cr\u00e9t", "\x1bs3cret"])
 @pytest.mark.parametrize("place", ["variable", "file", "stdin"])
 def test_what_is_no_token_is_neither_sent_nor_shown(cluster, raftctl, monkeypatch, tmp_path, place, token):
     line = ["kv put key value -v"]
     if place == "variable":
-        if "\0" in token:
-            return  # no variable can hold it
         monkeypatch.setenv("RAFTCTL_TOKEN", token)
     else:
         (tmp_path / "token").write_text(token, "utf-8")

@@ -270,7 +270,7 @@ def test_a_backup_whose_directory_cannot_be_synced_is_not_reported_as_missing(tm
     def fail(_directory):
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(backup_target, "sync_directory", fail)
+    monkeypatch.setattr("raft_engine.common.system.atomic_file.sync_directory", fail)
     part = UnfinishedFile(tmp_path / "x.part")
     part.append(b"abc")
     with pytest.raises(CtlError, match="x was saved, but a power failure may lose it") as caught:

@@ -82,7 +82,7 @@ def test_any_foreign_export_is_decoded(export, monkeypatch):
         keys = ["".join(chance.choices('aü/"}\n', k=4)).encode() for _ in range(chance.randrange(4))]
         items = {key: chance.randbytes(chance.randrange(5)) for key in keys}
         text = json.dumps(export(items), indent=chance.choice([None, "\t"]), sort_keys=chance.random() < 0.5)
-        assert read(text.encode(chance.choice(["utf-8", "utf-8-sig", "utf-16"]))) == items
+        assert read(text.encode(chance.choice(["utf-8", "utf-8-sig"]))) == items
 
 
 @pytest.mark.parametrize("export", [of_consul, of_etcd])

@@ -211,7 +211,7 @@ def test_a_wrong_line_is_named_before_anything_is_written(cluster, raftctl, tmp_
     assert [] == cluster.mutations
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_file_from_windows_is_read(encoding):
     text = '{"key": "ü", "value": ""}\r\n\r\n'
     assert [("ü".encode(), b"")] == list(read_sorted(stream_of(text.encode(encoding)), "file"))
