@@ -5,7 +5,6 @@ Either `state_machine.class` or the option `--state-machine` names the class. If
 
 from __future__ import annotations
 
-import logging
 import os
 import pkgutil
 import sys
@@ -26,8 +25,6 @@ from raft_engine.storage.directory.data_dir import CLASS_FILE
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.types.metrics import Alarm
-
-logger = logging.getLogger("raft_engine.node")
 
 SHARED: Final = "raft_engine.recipes:Shared"
 _METHODS: Final = ("applied", "apply", "snapshot", "restore")
@@ -114,8 +111,6 @@ def check_data(path: Path, choice: Choice) -> None:
 def check_same_class(path: Path, choice: Choice) -> None:
     """Check that a class continues the one that has last used a data directory.
 
-    A class that only the option names causes a warning instead, because programs may rely on replacing their class.
-
     Raises:
         WrongDirectory: The directory has the data of another class.
     """
@@ -123,11 +118,8 @@ def check_same_class(path: Path, choice: Choice) -> None:
     if earlier is None or _full_name(earlier.name) == _full_name(choice.name) or not has_entries(path):
         return
     earlier = Served(earlier.name, earlier.id or _id_of_earlier(earlier.name))
-    if earlier.id == state_kind_named(*choice).name:
-        return
-    if choice.given_by == CLASS_SETTING:
-        raise other_class_error(path, earlier, choice.name)
-    logger.warning("%s has the data of %s, but %s names %s", path, earlier.name, CLASS_OPTION, choice.name)
+    if earlier.id != state_kind_named(*choice).name:
+        raise other_class_error(path, earlier, choice.name, choice.given_by)
 
 
 def _id_of_earlier(name: str) -> str:
@@ -160,7 +152,7 @@ class ServedHost(ApplicationHost):
             raise ConfigError(f"{given_by} {name} cannot be used: {error}") from error
         with disk_errors("saving the name of the class", data_dir.path):
             Files().replace(data_dir.state_machine_path / CLASS_FILE, f"{name}\n".encode())
-        record_class(data_dir.path, Served(name, kind_of(machine.inner)) if given_by == CLASS_SETTING else None)
+        record_class(data_dir.path, Served(name, kind_of(machine.inner)), given_by)
         return machine
 
     async def _end_node(self) -> None:

@@ -104,19 +104,32 @@ def test_inspect_knows_the_record_of_the_class(select, capsys):
     assert "not part of" not in capsys.readouterr().out
 
 
-def test_the_record_of_the_class_keeps_its_format(tmp_path):
-    golden = Path(__file__).parent / "golden" / "class-1"
+@pytest.mark.parametrize(("given_by", "name"), [("state_machine.class", "class"), ("--state-machine", "class-option")])
+def test_the_record_of_the_class_keeps_its_format(tmp_path, given_by, name):
+    golden = Path(__file__).parent / "golden" / f"{name}-1"
     served = Served("shop.state:Store", "shop.Shop")
     assert last_served(golden) == served
     (tmp_path / "log").mkdir()
-    record_class(tmp_path, served)
-    assert (tmp_path / "log/class").read_bytes() == (golden / "log/class").read_bytes()
+    record_class(tmp_path, served, given_by)
+    assert (tmp_path / "log" / name).read_bytes() == (golden / "log" / name).read_bytes()
 
 
-def test_the_option_alone_only_warns_of_another_class(select, caplog):
+def test_the_option_refuses_another_class_as_the_setting_does(select):
     run_once(select(None), "Shared")
+    with pytest.raises(WrongDirectory) as refused:
+        run_once(select(None), SHOP)
+    assert "--state-machine Shared" in refused.value.hint
+    run_once(select(None), "Shared")
+
+
+def test_the_option_allows_a_rename_and_its_rollback(select, monkeypatch, capsys):
     run_once(select(None), SHOP)
-    assert "has the data of Shared" in caplog.text
+    for present, gone in ((RENAMED, "Shop"), (SHOP, "Renamed")):
+        with monkeypatch.context() as patch:
+            patch.delattr(served_classes, gone)
+            run_once(select(None), present)
+    assert main(["inspect", "--config", str(select(None))]) == 0
+    assert "not part of" not in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("command", [["check-config"], ["new-cluster", "--join", "0" * 32]])

@@ -9,6 +9,8 @@ CLASS_OPTION: Final = "--state-machine"
 """The option that selects a class in the same way."""
 RECORD_OF_CLASS: Final = "log/class"
 """The file in a data directory that exists if the last start had the setting (`lifecycle/class_guard.py`)."""
+RECORD_OF_OPTION: Final = "log/class-option"
+"""The same for the option."""
 SHARED: Final = "Shared"
 """The only name without a module."""
 

@@ -21,7 +21,7 @@ from zlib import crc32
 
 from msgspec.structs import asdict
 
-from raft_engine.common.settings.class_setting import RECORD_OF_CLASS
+from raft_engine.common.settings.class_setting import RECORD_OF_CLASS, RECORD_OF_OPTION
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file
@@ -105,12 +105,12 @@ _NODE_FILES: Final = frozenset(
     }
 )
 
-_CLASS_NAME: Final = Path(RECORD_OF_CLASS).name
+_CLASS_NAMES: Final = (Path(RECORD_OF_CLASS).name, Path(RECORD_OF_OPTION).name)
 _KIND_NAME: Final = "kind"
 """The file that `lifecycle/kind_guard.py` keeps in the log's directory."""
 _SQLITE_SIDE_FILE: Final = re.compile(r"state-\d+\.db-(wal|shm|journal)")
 """The names of the files that SQLite leaves beside the database of the key-value store."""
-_FIXED_LOG_NAMES: Final = frozenset({MARKS_NAME, SPARE_NAME, GENERATION_NAME, POINT_NAME, _KIND_NAME, _CLASS_NAME})
+_FIXED_LOG_NAMES: Final = frozenset({MARKS_NAME, SPARE_NAME, GENERATION_NAME, POINT_NAME, _KIND_NAME, *_CLASS_NAMES})
 
 
 def is_data_directory(path: Path) -> bool:
