@@ -15,7 +15,7 @@ import fcntl
 import hashlib
 import mmap
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -47,11 +47,12 @@ from raftctl.runbook.etcd.static_pod import manifest_of, own_manifest
 from raftctl.runbook.journal import name_unfinished_run, unfinished_runs
 from raftctl.runbook.runner import start
 from raftctl.session import Session, no_answer_error
-from raftctl.text import for_shell
+from raftctl.text import counted, for_shell, listed, printable
 
 _SHELL_SAFE: Final = re.compile(r"\w[\w.:@%+/\[\]-]*")
 """A name or a URL: word characters and the punctuation of URLs. It cannot begin with `-`, as an option does."""
 _NAME_EACH: Final = "name each member with --member NAME=PEER-URL,CLIENT-URL"
+_NAME_OTHERS: Final = "name any other voter with --member NAME=PEER-URL,CLIENT-URL"
 _DEAD_LEADER_FORGOTTEN_S: Final = 10.0
 """The time after which a follower has forgotten a leader that has just died."""
 
@@ -89,6 +90,8 @@ def restore_etcd(
 
     # Choose the members to restore.
     requested = _numbered(numbering, _requested_members(member_options, existing))
+    if is_list_from_snapshot and not requested:
+        _check_list_of_snapshot(existing, entry, pod_options)
     to_restore = _members_to_restore(requested, existing, pod_options)
 
     params = EtcdRestoreParams(
@@ -161,16 +164,46 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
     return observed
 
 
-def _numbering(entry: ContextEntry, listed: Mapping[int, Member]) -> Numbering:
+def _numbering(entry: ContextEntry, members: Mapping[int, Member]) -> Numbering:
     """Return the source of node numbers. A known name keeps its number, and the number of a new name is not saved."""
     of_context = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
-    of_cluster = {member.name: number for number, member in listed.items()}
+    of_cluster = {member.name: number for number, member in members.items()}
     number_by_name = of_context | of_cluster
     return Numbering(number_by_name, keep=lambda _new_numbers: None)
 
 
 def _having_name_and_urls(members: Mapping[int, Member]) -> dict[int, Member]:
     return {number: member for number, member in members.items() if member.name and member.peer_urls and member.client_urls}
+
+
+def _check_list_of_snapshot(members: Mapping[int, Member], entry: ContextEntry, pod_options: Mapping[str, str]) -> None:
+    """Ask for --member if the voters of a snapshot may not be all voters of the cluster.
+
+    Voters that a restore leaves out can form the old cluster again, beside the new one.
+    """
+    doubt = _doubt_of_snapshot(members.values(), entry, pod_options)
+    if not members or not doubt:
+        return
+    in_snapshot = listed(f"{member.name} at {member.peer_urls[0]}" for member in members.values())
+    hint = Advice(printable(f"name each voter with --member NAME; the snapshot lists {in_snapshot}"), _NAME_OTHERS)
+    raise usage(printable(f"the voters are not known: {doubt}"), hint)
+
+
+def _doubt_of_snapshot(members: Collection[Member], entry: ContextEntry, pod_options: Mapping[str, str]) -> str:
+    """Return why the cluster may have other voters than its snapshot lists, or an empty string."""
+    # etcd 3.5.1 to 3.5.19 never write a promotion into the database.
+    if learners := [member.name for member in members if member.is_learner]:
+        return f"the snapshot lists {listed(learners)} as not voting, which may be out of date"
+    initial_members = pod_options.get("initial-cluster", "").split(",")
+    signs_of_members = {
+        "endpoints in the context": set(entry.endpoints),
+        "members in the context": {node.member for node in entry.nodes.values() if node.member},
+        "members in the manifest": {one.partition("=")[0] for one in initial_members},
+    }
+    for what, found in signs_of_members.items():
+        if len(found) > len(members):
+            return f"there are {len(found)} {what}, but the snapshot lists only {counted(len(members), 'member')}"
+    return ""
 
 
 def _members_to_restore(

@@ -353,8 +353,12 @@ def _lost_writes(file: SnapshotFile | None, observed: Observation) -> list[str]:
 
 
 def _cautions(params: EtcdRestoreParams, session: Session, observed: Observation, state: EtcdRestoreState) -> list[str]:
-    """Return the notes on newer data, on the quota and on passwords, as far as they apply."""
+    """Return the notes on unknown members, on newer data, on the quota and on passwords, as far as they apply."""
     notes = []
+    if params.own_urls is not None:
+        notes.append(
+            "only the snapshot lists the members: any that joined later must be named with --member, or never start"
+        )
     known_revision = state.known_revision or 0
     if known_revision > highest_revision(observed):
         notes.append(f"this context has seen revision {known_revision}, so a member that does not answer has newer data")

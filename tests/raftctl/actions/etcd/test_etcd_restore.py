@@ -23,6 +23,7 @@ from raftctl.checks.etcd.restore import etcdutl_rules, members_known, same_clust
 from raftctl.checks.findings import refusal
 from raftctl.client.etcd.messages import Member
 from raftctl.cluster.observation import Observation
+from raftctl.commands.backups import etcd_restore
 from raftctl.config.reading import parse_toml
 from raftctl.errors import CtlError
 from raftctl.runbook.etcd.restore import EtcdRestore
@@ -199,3 +200,40 @@ def test_a_promised_snapshot_is_not_skipped_if_the_members_fall_silent():
     with pytest.raises(CtlError) as refused:
         save(run)
     assert refused.value.rule_ids == ("old-data-saved",)
+
+
+@pytest.fixture
+def restore_unseen(raftctl, monkeypatch):
+    """Restores a cluster that does not answer, and that its context has never seen. Returns the restored members."""
+
+    def restore(members, options="", *, endpoints=1, named=0, in_manifest="", code=0):
+        urls = [f"https://10.0.0.{node}:2379" for node in range(1, endpoints + 1)]
+        nodes = "".join(f'[contexts.cp.nodes.{node}]\nmember = "cp{node}"\n' for node in range(1, named + 1))
+        raftctl.config.write_text(f'current-context = "cp"\n[contexts.cp]\nengine = "etcd"\nendpoints = {urls}\n{nodes}')
+        stand_ins = {
+            "find_etcdutl": None,
+            "_snapshot": mock.Mock(members=members),
+            "_observe": NOBODY,
+            "_pod_options": {"initial-cluster": in_manifest},
+            "start": None,
+        }
+        for name, result in stand_ins.items():
+            monkeypatch.setattr(etcd_restore, name, mock.Mock(return_value=result))
+        done = raftctl(f"backup restore cp.db --driver manual {options}", code=code)
+        assert ("--member NAME" in done.err) == bool(code)
+        return [one.name for call in etcd_restore.start.call_args_list for one in call.args[1].params.members.values()]
+
+    return restore
+
+
+def test_a_learner_in_a_snapshot_is_not_left_out_unasked(restore_unseen):
+    members = [CP1, msgspec.structs.replace(CP2, name="cp2", is_learner=True)]
+    assert restore_unseen(members, code=2) == []
+    assert restore_unseen(members, "--member cp1 --member cp2") == ["cp1", "cp2"]
+    assert restore_unseen(members, "--member cp1") == ["cp1"]
+
+
+@pytest.mark.parametrize("sign", [{"endpoints": 2}, {"named": 2}, {"in_manifest": "cp1=https://a:1,cp2=https://b:1"}])
+def test_a_snapshot_from_before_the_cluster_grew_does_not_decide_the_voters(restore_unseen, sign):
+    assert restore_unseen([CP1], code=2, **sign) == []
+    assert len(restore_unseen([CP1, CP2], **sign)) == 2
