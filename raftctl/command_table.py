@@ -338,10 +338,14 @@ _OPERATE: Final = {
     "backup save": _changing(
         "backups.backup.save", example="/backup/orders/ --keep 7 --keep-within 14d",
         etcd=Works(
-            "Save a snapshot, verify it, and record it in the cluster.\n\nWithout a quorum, the data of one member is saved.",
+            "Save a snapshot, verify it, and record it in the cluster.\n\nIt holds every acknowledged write. Exit codes: "
+            "10 saved but not recorded, 11 no quorum. Without a quorum, use snapshot save.",
             "/backups/ --keep 7",
             options={"node": "Member that takes the snapshot; default: the follower that lags least."},
-            lacks=dict.fromkeys(("stale", "skip_damaged"), Unsupported("all keys are saved, also without a quorum", None)),
+            lacks={
+                "stale": Unsupported(Advice("to save data without a quorum", Command("snapshot save", FILE)), None),
+                "skip_damaged": Unsupported("all keys are saved", None),
+            },
         ),
     ),
     "backup verify": Entry(

@@ -50,7 +50,7 @@ _FIRST_PART_POLL_S: Final = 30.0
 _BUSY_POLL_S: Final = 5.0
 _LAST_TRY_S: Final = 2.0
 """A busy node is not asked again with less time left than this, because a timeout would then hide that it is busy."""
-_QUORUM_WITHIN_S: Final = 30.0
+QUORUM_WITHIN_S: Final = 30.0
 _SAME_NODE_TRIES: Final = 3
 _RETRY_PAUSE_S: Final = 0.5
 _RECORD_TRIES: Final = 20
@@ -441,13 +441,13 @@ class Saver:
 
         - A node that fails, or is busy with another backup, is skipped.
         - When only busy nodes are left, wait, and then give every node a new chance.
-        - A missing quorum is not the node's fault. So skip no node, and retry for `_QUORUM_WITHIN_S`.
+        - A missing quorum is not the node's fault. So skip no node, and retry for `QUORUM_WITHIN_S`.
         - After a busy node, the next one is asked at once. Any other retry follows a short pause.
 
         Raises:
             CtlError: No node can make the backup in time, or there is no quorum.
         """
-        quorum_deadline = time.monotonic() + _QUORUM_WITHIN_S
+        quorum_deadline = time.monotonic() + QUORUM_WITHIN_S
         while True:
             busy_nodes = sorted(node for node, failure in self._skipped.items() if failure.code == "busy")
             if busy_nodes and not self._has_next_node(observed):

@@ -4,8 +4,9 @@ A snapshot has no description, so its file name carries the cluster, the time an
 takes the place of a log id. The revision decreases when etcd is restored without raftctl, so a backup is
 deleted only if it is among the oldest both by revision and by time.
 
-A backup is *current* if its member was confirmed to have every acknowledged write, which needs a quorum. The name
-of any other backup ends in `-stale.db`.
+A backup is *current* if its member was confirmed to have every acknowledged write, which needs a quorum. Only
+current backups are saved. Releases up to 0.9 also saved others, whose names end in `-stale.db`, and which retention
+still deletes.
 """
 
 from __future__ import annotations
@@ -22,13 +23,14 @@ import msgspec
 from raft_engine.storage.backup_format import BackupDescription, file_stem
 from raftctl.actions.backups.backup_file import Summary
 from raftctl.actions.backups.backup_retention import Retention, Stored
-from raftctl.actions.backups.backup_save import Recording, Saved, SavePlan, Saver, record
+from raftctl.actions.backups.backup_save import QUORUM_WITHIN_S, Saved, SavePlan, Saver, record
 from raftctl.actions.backups.backup_target import Target
 from raftctl.actions.backups.last_backup import now
 from raftctl.actions.etcd.snapshot import checked, save, source_of, verify
-from raftctl.advice import FILE, Advice, Command
+from raftctl.advice import FILE, Advice, Command, see
+from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, or_error
 from raftctl.output import streams
 from raftctl.session import Session
 from raftctl.text import human_bytes, printable
@@ -42,8 +44,7 @@ class SnapshotTarget(Target):
 
     def path_of(self, about: BackupDescription) -> Path:
         time = dt.datetime.fromisoformat(about.taken_at).strftime(_TIME)
-        stale = "" if about.current else "-stale"
-        name = f"{file_stem(about.cluster)}-{about.cluster_id}-{time}-{about.last_log_id.index}{stale}.db"
+        name = f"{file_stem(about.cluster)}-{about.cluster_id}-{time}-{about.last_log_id.index}.db"
         return self.path / name if self.is_directory else self.path
 
     def _stored(self, cluster: str) -> Iterator[Stored]:
@@ -72,19 +73,15 @@ class SnapshotTarget(Target):
 
 
 class SnapshotSaver(Saver):
-    """One run of `backup save` on etcd. Without a quorum, the command saves one member's data and reports that."""
+    """One run of `backup save` on etcd."""
 
     def to_file(self, target: Target, plan: SavePlan) -> Saved:
         about, pieces = self._snapshot()
         path = cast("SnapshotTarget", target).path_of(about)
         size_bytes, sha256 = save(pieces, path)
         summary = Summary(about, keys=None, size_bytes=size_bytes, sha256=sha256)
-        if about.current:
-            recording = record(self._session, summary, str(path.absolute()))
-        else:
-            recording = Recording(is_recorded=False, failure="there is no quorum")
+        recording = record(self._session, summary, str(path.absolute()))
         self._warn_if_older(target, about)
-        # Older backups are kept if this one is stale, or if recording it has failed.
         to_delete = [] if recording.failure else plan.removed
         removed, others = self._prune(target, about, path, plan, to_delete)
         return Saved(
@@ -96,13 +93,13 @@ class SnapshotSaver(Saver):
             others=others,
             damaged=target.damaged,
             resumed=False,
-            up_to_date=about.current,
+            up_to_date=True,
         )
 
     def _warn_if_older(self, target: Target, about: BackupDescription) -> None:
         with contextlib.suppress(OSError):
             stored = target.backups(about.cluster).get(about.cluster_id, []) if target.is_directory else []
-            if not about.current or not stored:
+            if not stored:
                 return
             furthest = stored[-1]  # the backups are ordered by revision
             highest = furthest.about.last_log_id.index
@@ -124,16 +121,31 @@ class SnapshotSaver(Saver):
         return source_of(self._session, observed, self._node).node_id
 
     def _snapshot(self) -> tuple[BackupDescription, Iterator[bytes]]:
-        client = self._session.etcd
-        observed = client.observe()
+        """Begin the snapshot of a member that has every acknowledged write. An election is waited for.
+
+        Raises:
+            CtlError: `no_quorum` if too few members answer to confirm that; else the member's own error.
+        """
+        session = self._session
+        time_to_elect = session.deadline.within(QUORUM_WITHIN_S)
+        while True:
+            observed = session.observe_with_leader()
+            source = source_of(session, observed, self._node)
+            about = or_error(self._describe_if_current, observed, source)
+            if not isinstance(about, CtlError):
+                return about, session.etcd.snapshot_pieces(source.node_id)
+            may_pass = about.is_transient and observed.quorum.reached
+            if not may_pass or not time_to_elect.again(every_s=0.5):
+                hint = Advice(about.hint, "to save the data of one member as it is", Command("snapshot save", FILE))
+                raise CtlError(about.code, f"{about.message}; nothing was saved", hint=hint, unchanged=True)
+
+    def _describe_if_current(self, observed: Observation, source: NodeStatus) -> BackupDescription:
+        if observed.leader is None or not observed.quorum.reached:
+            message = f"no quorum confirms that node {source.node_id} has every acknowledged write"
+            raise CtlError("no_quorum", message, hint=see("doctor"))
         taken_at = now().strftime("%Y-%m-%dT%H:%M:%SZ")
-        source = source_of(self._session, observed, self._node)
-        confirmed_revision = client.confirmed_revision(source.node_id) if observed.leader is not None else None
-        is_current = bool(confirmed_revision)
-        polled_revision = source.etcd.revision if source.etcd is not None else 0
-        revision = confirmed_revision or polled_revision
-        about = _description(source.cluster, source.cluster_id, source.node_id, taken_at, revision, current=is_current)
-        return about, client.snapshot_pieces(source.node_id)
+        revision = self._session.etcd.confirmed_revision(source.node_id)
+        return _description(source.cluster, source.cluster_id, source.node_id, taken_at, revision, current=True)
 
 
 def _description(

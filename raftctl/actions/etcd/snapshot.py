@@ -74,12 +74,15 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
 
 
 def _best_source(observed: Observation, suspects: set[int]) -> NodeStatus:
-    """Return the best member: trusted before suspect, voter before learner, follower before leader, then by lag."""
+    """Return the best member: trusted before suspect, voter before learner, connected before cut off, follower
+    before leader, then by lag.
+    """
 
-    def drawbacks(status: NodeStatus) -> tuple[bool, bool, bool, int]:
+    def drawbacks(status: NodeStatus) -> tuple[bool, bool, bool, bool, int]:
         is_suspect = status.node_id in suspects
         is_learner = status.state == State.LEARNER
-        return is_suspect, is_learner, status.leads, -index_of(status.applied)
+        is_cut_off = observed.leader is not None and status.leader != observed.leader_id
+        return is_suspect, is_learner, is_cut_off, status.leads, -index_of(status.applied)
 
     return min(observed.statuses, key=drawbacks)
 

@@ -531,10 +531,9 @@ class EtcdClient:
                 count += 1
         return count
 
-    def confirmed_revision(self, node: int) -> int | None:
-        """Return a member's revision once the member has every acknowledged write, or None if that cannot be confirmed."""
-        reply = or_error(self._ask, node, "KV/Range", messages.range_request(RECORD_KEY))
-        return None if isinstance(reply, CtlError) else header_of(reply).revision
+    def confirmed_revision(self, node: int) -> int:
+        """Return a member's revision once a quorum has confirmed that the member has every acknowledged write."""
+        return header_of(self._ask(node, "KV/Range", messages.range_request(RECORD_KEY))).revision
 
     def snapshot_pieces(self, node: int) -> Iterator[bytes]:
         """Yield the snapshot of a member: the database, followed by the database's SHA-256."""

@@ -46,7 +46,6 @@ class _Kind(NamedTuple):
     Attributes:
         document: The kind of the JSON document.
         position: The word for the position of the backup's last write, such as `revision`.
-        needs_record: Whether the exit code is 10 if a backup to a single file could not be recorded.
         after_pipe: What to say of the record, after a backup was written to a pipe.
     """
 
@@ -54,7 +53,6 @@ class _Kind(NamedTuple):
     saver: type[Saver]
     document: str
     position: str
-    needs_record: bool
     after_pipe: Advice
 
 
@@ -64,7 +62,6 @@ _KINDS: Final = {
         saver=Saver,
         document="backup",
         position="entry",
-        needs_record=True,
         after_pipe=Advice(
             "this backup is not recorded in the cluster yet",
             "to record it after the upload",
@@ -76,7 +73,6 @@ _KINDS: Final = {
         saver=SnapshotSaver,
         document="snapshot",
         position="revision",
-        needs_record=False,  # a single snapshot is often saved without a quorum, just before a restore
         after_pipe=Advice(
             "this backup is not recorded in the cluster",
             "to save one that is recorded",
@@ -216,8 +212,7 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, destination: Targ
     if saved.recording.failure:
         consequence = ", so no older backup was deleted" if plan.keep.is_limited and not saved.removed else ""
         session.output.warn(f"the backup is saved, but not recorded in the cluster{consequence}: {saved.recording.failure}")
-        if destination.is_directory or kind.needs_record:
-            session.exit_code = ExitCode.DEGRADED
+        session.exit_code = ExitCode.DEGRADED
     backup_save.report_left_out_keys(session, saved.summary.about)
     view = [
         f"node {saved.node}: {saved.summary.text}",

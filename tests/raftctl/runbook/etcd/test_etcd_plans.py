@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import hashlib
 from unittest import mock
 
 import msgspec
@@ -44,10 +45,12 @@ class Member(msgspec.Struct):
     lag: int = 0
     is_learner: bool = False
     is_alone: bool = False
+    is_down: bool = False
+    is_cut_off: bool = False
 
 
 class Etcd:
-    """Stands in for `Channels`: the members m1 to m3, which can only be read."""
+    """Stands in for `Channels`: the members m1 to m3, which refuse every change."""
 
     def __init__(self):
         self.members = {node: Member() for node in (1, 2, 3)}
@@ -63,6 +66,8 @@ class Etcd:
     def read(self, url, method, request=b"", *, within_s):
         node = int(url.removeprefix("http://m").removesuffix(":2379"))
         own = self.members[node]
+        if own.is_down or (own.is_cut_off and method == "KV/Range"):
+            raise CtlError("unreachable", f"{url} did not reply")
         header = encode({1: encode({1: 7, 2: node, 3: own.revision, 4: 2})})
         if method == "Cluster/MemberList":
             return header + encode({2: [self._listed(one) for one in ([node] if own.is_alone else self.members)]})
@@ -71,8 +76,15 @@ class Etcd:
         if method == "KV/Range":
             found = [encode({1: key, 5: self.keys[key]}) for key in blobs(decode(request), 1) if key in self.keys]
             return header + encode({2: found})
-        raft = {4: node if own.is_alone else self.leader, 5: COMMITTED, 6: 2, 7: COMMITTED - own.lag}
+        leader = 0 if own.is_cut_off else self.leader
+        raft = {4: node if own.is_alone else leader, 5: COMMITTED, 6: 2, 7: COMMITTED - own.lag}
         return header + encode({2: "3.6.14", **raft, 8: self.alarm, 9: self.size, 10: int(own.is_learner)})
+
+    def change(self, url, _method, _request=b"", *, within_s):
+        raise CtlError("writes_refused", f"{url}: database space exceeded")
+
+    def stream(self, _url, _method, *, within_s):
+        yield encode({3: bytes(512) + hashlib.sha256(bytes(512)).digest()})
 
     def _listed(self, node):
         urls = {3: f"http://m{node}:2380", 4: f"http://m{node}:2379"}
@@ -140,6 +152,24 @@ def test_compare_saves_nothing_if_a_voter_of_a_large_database_differs(etcd, raft
     error = raftctl("backup save --compare -o json", str(tmp_path / "cp.db"), code=14).err
     assert "digest_mismatch" in error
     assert list(tmp_path.glob("*cp.db*")) == []
+
+
+@pytest.mark.parametrize("target", ["{}/cp.db", "{}/", "-"])
+def test_no_backup_is_saved_without_a_quorum(etcd, raftctl, tmp_path, target):
+    etcd.members = {1: Member(is_cut_off=True), 2: Member(is_down=True), 3: Member(is_down=True)}
+    refused = raftctl("backup save", target.format(tmp_path), code=11)
+    assert ("snapshot save FILE" in refused.err, refused.out, list(tmp_path.glob("*.db*"))) == (True, "", [])
+    raftctl("snapshot save", str(tmp_path / "cp.db"))
+
+
+def test_a_backup_that_is_not_recorded_is_kept_but_is_no_success(etcd, raftctl, tmp_path):
+    assert raftctl("backup save -o json", str(tmp_path / "cp.db"), code=10).data["recorded"] is False
+    assert (tmp_path / "cp.db").exists()
+
+
+def test_a_follower_that_is_cut_off_does_not_make_the_backup(etcd, raftctl, tmp_path):
+    etcd.members[2].is_cut_off = True
+    assert raftctl("backup save --dry-run -o json", str(tmp_path / "cp.db")).data["node"] == 3
 
 
 @pytest.mark.parametrize(
