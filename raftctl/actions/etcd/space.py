@@ -11,8 +11,8 @@ from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.advice import Advice, Command, Placeholder, see
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.rebuild import alarm_names, data_agrees
-from raftctl.checks.etcd.space import defragment_rules
-from raftctl.checks.findings import Finding, finding
+from raftctl.checks.etcd.space import defragment_rules, files_over_quota
+from raftctl.checks.findings import Finding, finding, warning
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
@@ -20,7 +20,7 @@ from raftctl.cluster.models import EtcdStatus, NodeStatus
 from raftctl.cluster.observation import UNUSABLE_CERTIFICATE, Observation
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
-from raftctl.text import human_bytes, listed, printable
+from raftctl.text import human_bytes, listed, node_list, printable
 
 _THRESHOLD: Final = re.compile(
     r"""
@@ -155,10 +155,15 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
         has_work=bool(alarms),
         cluster=observed.cluster,
         send=lambda: client.clear_alarms(alarms),
-        seen=lambda after: None if any(status.alarms for status in after.statuses) else "there is no alarm",
+        seen=_seen_without_alarms,
         findings=[has_leader(observed), _has_free_quota(observed), _has_equal_data(client, observed)],
         steps=[f"alarms: {alarm_names(raised)}"],
     )
+
+
+def _seen_without_alarms(after: Observation) -> str | None:
+    has_alarm = any(status.alarms for status in after.statuses)
+    return None if has_alarm or files_over_quota(after) or after.leader is None else "there is no alarm"
 
 
 def _nearly_full_members(observed: Observation) -> list[str]:
@@ -172,23 +177,33 @@ def _nearly_full_members(observed: Observation) -> list[str]:
 
 
 def _has_free_quota(observed: Observation) -> Finding:
-    nearly_full = _nearly_full_members(observed)
+    wanted = f"every file fits its quota, with less than {QUOTA_SHARE_MAX:.0%} in use, unless another alarm is raised"
     # `corrupt` and `LEFTOVER_ALARM` may block the compaction that would free space, so the rule passes while
-    # one of them is raised.
-    # If the database is still full afterwards, etcd raises `nospace` again by itself.
+    # one of them is raised. If a database is still full afterwards, the check of writes fails.
     blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
+    if nearly_full := _nearly_full_members(observed):
+        return finding("space-free", blocks_compaction, listed(nearly_full), wanted, hint=_to_use_less(observed))
+    if too_large := files_over_quota(observed):
+        hint = Advice(*(_to_shrink_file(observed, node) for node in too_large))
+        return finding("space-free", blocks_compaction, "; ".join(too_large.values()), wanted, hint=hint)
+    if observed.down and observed.has_alarm("nospace"):
+        return warning("space-free", f"the alarm returns if the file of {node_list(observed.down)} is too large", wanted)
+    return finding("space-free", True, "no member is known to lack free quota", wanted)
+
+
+def _to_use_less(observed: Observation) -> Advice:
     revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
-    return finding(
-        "space-free",
-        not nearly_full or blocks_compaction,
-        listed(nearly_full) if nearly_full else "every member has enough free quota",
-        f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use, unless another alarm is raised",
-        hint=Advice(
-            Advice(Command("compact", upto=revision), "then", Command("defragment")),
-            "if that frees too little, delete keys and repeat both commands",
-            "or restart the members with a larger --quota-backend-bytes",
-        ),
+    return Advice(
+        Advice(Command("compact", upto=revision), "then", Command("defragment")),
+        "if that frees too little, delete keys and repeat both commands",
+        "or restart the members with a larger --quota-backend-bytes",
     )
+
+
+def _to_shrink_file(observed: Observation, node: int) -> Advice:
+    if node in observed.membership.learners:
+        return Advice("etcd does not defragment a learner", Command("member remove", node))
+    return Advice(Command("defragment", node=node))
 
 
 def _has_equal_data(client: EtcdClient, observed: Observation) -> Finding:

@@ -19,7 +19,7 @@ import msgspec
 
 from raft_engine.common.backup_record import RECORD_KEY
 from raftctl.advice import Advice, see
-from raftctl.checks.etcd.space import CAUGHT_UP_LAG
+from raftctl.checks.etcd.space import CAUGHT_UP_LAG, files_over_quota
 from raftctl.checks.leader_fitness import best_successor
 from raftctl.client.etcd import messages
 from raftctl.client.etcd.alarms import ALARM_NAMES, node_and_code
@@ -501,8 +501,6 @@ class EtcdClient:
     def clear_alarms(self, alarms: Container[tuple[int | None, str]]) -> ActionReply:
         """Clear the alarms, each given as a node and a code, and check that writes work.
 
-        The check grants a lease of one second, which is a write that leaves no key behind.
-
         Raises:
             CtlError: etcd still refuses writes.
         """
@@ -513,10 +511,37 @@ class EtcdClient:
         leader = self._leader()
         cleared = self.clear_alarms_if(is_given)
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
-        reply = or_error(self._change, "Lease/LeaseGrant", messages.lease_request(ttl_s=1))
-        if isinstance(reply, CtlError):
-            raise CtlError(reply.code, f"{what}, but a write failed: {reply.message}", hint=reply.hint)
+        try:
+            self._probe_writes()
+        except CtlError as error:
+            raise CtlError(
+                error.code, f"{what}, but the check of writes failed: {error.message}", hint=error.hint
+            ) from error
         return _done("clear_alarms", leader, f"{what}; writes are accepted", changed=cleared > 0)
+
+    def _probe_writes(self) -> None:
+        """Check that etcd accepts a write, and that no member raises an alarm because of that write.
+
+        The write grants a lease of one second, which leaves no key behind. The member that receives a write compares
+        its own file with its quota at once, while the others raise their alarm some time after the reply. So each
+        voter receives one. A learner accepts none, and is given the time to apply the writes.
+        """
+        request = messages.lease_request(ttl_s=1)
+        for node in self._voters_with_leader():
+            self._channels.change(self._poller.urls[node], "Lease/LeaseGrant", request, within_s=self._call_s)
+        observed = await_last_entry(self.observe(), self.observe)
+        if too_large := files_over_quota(observed):
+            raise CtlError("writes_refused", "; ".join(too_large.values()), hint=see("doctor"))
+        if raised := messages.raised_alarms_of(self._read_from_leader("Maintenance/Alarm")):
+            names = sorted({ALARM_NAMES.get(kind, "an alarm") for _member, kind in raised})
+            raise CtlError("writes_refused", f"etcd has raised {listed(names)}", hint=see("doctor"))
+
+    def _voters_with_leader(self) -> list[int]:
+        """Return the leader, and the voters that are up and follow it."""
+        leader = self._leader().node_id
+        observed = self.observe()
+        following = {status.node_id for status in observed.of_members if status.leader == leader}
+        return [leader, *(node for node in observed.up_without(leader) if node in following)]
 
     def clear_alarms_if(self, is_meant: Callable[[int, str], bool]) -> int:
         """Clear the alarms that `is_meant` selects, and return their number.

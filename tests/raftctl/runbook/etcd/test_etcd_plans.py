@@ -47,6 +47,8 @@ class Member(msgspec.Struct):
     is_alone: bool = False
     is_down: bool = False
     is_cut_off: bool = False
+    file_bytes: int = 0
+    quota: int = 0
 
 
 class Etcd:
@@ -73,12 +75,15 @@ class Etcd:
             return header + encode({2: [self._listed(one) for one in ([node] if own.is_alone else self.members)]})
         if method == "Maintenance/HashKV":
             return header + encode({2: own.hash})
+        if method == "Maintenance/Alarm":
+            return header + encode({2: [encode({1: 3, 2: 1})] if self.alarm else []})
         if method == "KV/Range":
             found = [encode({1: key, 5: self.keys[key]}) for key in blobs(decode(request), 1) if key in self.keys]
             return header + encode({2: found})
+        sizes = {3: own.file_bytes, 9: self.size, 12: own.quota}
         leader = 0 if own.is_cut_off else self.leader
         raft = {4: node if own.is_alone else leader, 5: COMMITTED, 6: 2, 7: COMMITTED - own.lag}
-        return header + encode({2: "3.6.14", **raft, 8: self.alarm, 9: self.size, 10: int(own.is_learner)})
+        return header + encode({2: "3.6.14", **raft, 8: self.alarm, **sizes, 10: int(own.is_learner)})
 
     def change(self, url, _method, _request=b"", *, within_s):
         raise CtlError("writes_refused", f"{url}: database space exceeded")
@@ -152,6 +157,30 @@ def test_compare_saves_nothing_if_a_voter_of_a_large_database_differs(etcd, raft
     error = raftctl("backup save --compare -o json", str(tmp_path / "cp.db"), code=14).err
     assert "digest_mismatch" in error
     assert list(tmp_path.glob("*cp.db*")) == []
+
+
+@pytest.mark.parametrize(("is_learner", "advice"), [(False, "defragment --node 3"), (True, "member remove 3")])
+def test_no_alarm_is_cleared_while_a_file_exceeds_its_quota(etcd, raftctl, is_learner, advice):
+    etcd.alarm = "memberID:3 alarm:NOSPACE "
+    etcd.members[3] = Member(file_bytes=9000, quota=8000, is_learner=is_learner)
+    refused = raftctl("alarm clear --yes", code=5).err
+    assert ("space-free" in refused, advice in refused) == (True, True)
+
+
+@pytest.mark.parametrize(("returns", "code"), [(False, 0), (True, 5)])
+def test_alarm_clear_fails_if_its_write_brings_the_alarm_back(etcd, raftctl, returns, code):
+    def change(_url, method, _request, *, within_s):
+        etcd.alarm = "memberID:3 alarm:NOSPACE " if returns and method == "Lease/LeaseGrant" else ""
+        return b""
+
+    etcd.alarm, etcd.change = "memberID:3 alarm:NOSPACE ", change
+    raftctl("alarm clear --yes", code=code)
+
+
+def test_alarm_clear_asks_a_follower_whose_quota_is_not_known(etcd, raftctl):
+    refuse = etcd.change
+    etcd.change = lambda url, *more, within_s: refuse(url, *more, within_s=within_s) if "m3" in url else b""
+    assert "m3" in raftctl("alarm clear --yes", code=5).err
 
 
 @pytest.mark.parametrize("target", ["{}/cp.db", "{}/", "-"])
