@@ -68,3 +68,15 @@ def plant(folder: Path) -> None:
                 raise CtlError("unreachable", f"{url} closed the connection")
 
     Run.write, Channels._call, Channels.stream = faulty_write, faulty_call, faulty_stream
+
+
+def replace_after_plan(replacements: dict[Path, Path]) -> None:
+    """Make raftctl move each file to its new path just before a run's first step. Call this like `plant`."""
+    forward = Run.forward
+
+    def replace_and_go_on(run):
+        for source, target in replacements.items():
+            source.replace(target)
+        forward(run)
+
+    Run.forward = replace_and_go_on

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.tls import read_credentials
+from raftctl.actions.etcd.certificates import peer_listeners, presented_at
 from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
+from raftctl.checks.etcd.certificates import Listener
 from raftctl.checks.etcd.doctor import is_nearly_full
 from raftctl.checks.etcd.hashes import find_outvoted, is_in_doubt, is_worth_hashing
 from raftctl.client.etcd.etcd_client import EtcdClient
-from raftctl.client.http_types import Tls
 from raftctl.client.listening import accepts_connections
-from raftctl.client.parallel import ask_each, call_all
-from raftctl.client.tls import presented
-from raftctl.client.transport import NotSentError
+from raftctl.client.parallel import ask_each
 from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, PeerUrl, Vitals
 from raftctl.cluster.key_usage import PrefixUsage
 from raftctl.cluster.observation import Observation
@@ -31,14 +29,6 @@ from raftctl.text import human_bytes
 _OWN_OPTIONS: Final = ("name", "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-state")
 _READ_FOR_S: Final = 1.0
 """The time limit for reading values. The diagnosis must not add much load to a cluster that is in trouble."""
-
-
-class _Listener(NamedTuple):
-    """A URL at which a member listens. `use` is `server` or `peer`, as in `CertificateInUse`."""
-
-    node: int | None
-    use: str
-    url: str
 
 
 def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> Vitals:
@@ -154,20 +144,9 @@ def _served_certificates(session: Session, client: EtcdClient, observed: Observa
 
     Unreachable members are tried too, because an expired certificate may be why they do not answer.
     """
-    settings = session.settings
-    tls = Tls(settings.cacert, settings.cert, settings.key, direct=True)
-    listeners = [_Listener(report.node_id, "server", report.management) for report in observed.nodes]
-    for node, member in sorted(client.listed_members().items()):
-        if member.peer_urls:
-            listeners.append(_Listener(node, "peer", member.peer_urls[0]))
-
-    def certificate_of(listener: _Listener) -> CertificateInUse:
-        node, use, url = listener
-        with contextlib.suppress(NotSentError):
-            return _in_use(node, use, url, presented(url, tls, settings.poll_timeout_s))
-        return CertificateInUse(node, use, url)
-
-    return call_all(certificate_of, [listener for listener in listeners if listener.url.startswith("https:")])
+    servers = [Listener(report.node_id, "server", report.management) for report in observed.nodes]
+    found = presented_at(session, [*servers, *peer_listeners(client.listed_members())])
+    return [CertificateInUse(*listener) if one is None else _in_use(*listener, one) for listener, one in found.items()]
 
 
 def _in_use(node: int | None, use: str, where: str, certificate: Certificate) -> CertificateInUse:

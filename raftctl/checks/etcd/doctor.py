@@ -14,11 +14,12 @@ from raftctl.advice import FILE, NAME, URL, Advice, Command, Hint, N, OtherComma
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import expiring
+from raftctl.checks.etcd.certificates import to_renew
 from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_former_endpoint, no_leader
 from raftctl.cluster.etcd_versions import Fault, has_fault, version_of
-from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM, CertificateInUse, PeerUrl
+from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM, PeerUrl
 from raftctl.cluster.models import Alarm, NodeStatus
 from raftctl.config.endpoint_url import has_loopback_host
 from raftctl.credentials.renewal import how_to_renew
@@ -316,16 +317,7 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
         due_at = min(renewal_due(seconds(certificate.not_before), ends_at), ends_at - _LAST_DAY_S)
         if due_at < time.time():
             what = f"the {certificate.use} certificate at {certificate.where}"
-            yield expiring(what, ends_at, _to_renew(certificate), certificate.node)
-
-
-def _to_renew(certificate: CertificateInUse) -> Advice:
-    is_of_kubeadm = certificate.issuer == "CN=etcd-ca"
-    if is_of_kubeadm:
-        renew = OtherCommand("kubeadm certs renew", f"etcd-{certificate.use}")
-        return Advice("on its machine", renew, "then", OtherCommand("kubeadm certs check-expiration"))
-    option = "--peer-cert-file" if certificate.use == "peer" else "--cert-file"
-    return Advice(f"replace its {option} and key (etcd needs no restart)")
+            yield expiring(what, ends_at, to_renew(certificate.use, certificate.issuer), certificate.node)
 
 
 def _disks(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.actions.etcd.certificates import can_return
 from raftctl.actions.etcd.snapshot import save
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
@@ -149,6 +150,7 @@ class EtcdRejoin(Runbook):
         state = EtcdRejoinState(cluster=observed.cluster, as_learner=len(observed.membership.voters) % 2 == 0)
         if observed.leader is None or not observed.quorum.reached:  # a leader may not know yet that it lost its quorum
             # The rules refuse this run, so the plan need not examine the member's machine.
+            findings.append(self._certificates_rule(session, state))
             return Plan(what=what, findings=findings, steps=self._sentences(state, "with its driver"), notes=[], state=state)
 
         location = session.etcd.location_of(node)
@@ -159,6 +161,7 @@ class EtcdRejoin(Runbook):
 
         reports = check_machines(session, [machine])
         findings += drivers_work([machine], reports, state.needs)
+        findings.append(self._certificates_rule(session, state))
         files = machine.changed_files(reports.get(node))
         notes = [printable(f"the options for joining are written to {file} on {machine.host}") for file in files]
         return Plan(what=what, findings=findings, steps=self._sentences(state, machine.how_driven), notes=notes, state=state)
@@ -203,7 +206,7 @@ class EtcdRejoin(Runbook):
                 name="stop",
                 title=f"Stop node {node}",
                 precheck=self._try_machine,
-                rules=lambda run, observed: [self._not_rebuilt(run), quorum_stays(observed, node)],
+                rules=self._rules_to_stop,
                 do=self._stop,
                 undo=self._start_again,
                 driver=driver,
@@ -235,7 +238,16 @@ class EtcdRejoin(Runbook):
             try_drivers(run, [self._driver(run).machine], _needs(run.client.observe(), self.node))
 
     def _rules_to_remove(self, run: Run, observed: Observation) -> list[Finding]:
-        return rules_to_remove(run, observed, self.state.is_old)
+        rules = rules_to_remove(run, observed, self.state.is_old)
+        if not rules:
+            return []  # the old id is removed already
+        return [*rules, self._certificates_rule(run.session, self.state)]
+
+    def _rules_to_stop(self, run: Run, observed: Observation) -> list[Finding]:
+        return [self._not_rebuilt(run), quorum_stays(observed, self.node), self._certificates_rule(run.session, self.state)]
+
+    def _certificates_rule(self, session: Session, state: EtcdRejoinState) -> Finding:
+        return can_return(session, {self.node: state.client_url}, session.etcd.listed_members())
 
     def _rules_to_wipe(self, run: Run, _observed: Observation) -> list[Finding]:
         return [self._not_rebuilt(run)]

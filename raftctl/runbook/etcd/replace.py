@@ -15,12 +15,13 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.actions.etcd.certificates import can_return
 from raftctl.actions.etcd.members import has_peer_url, parse_member
 from raftctl.advice import Command
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NO_NODE, Observation
 from raftctl.runbook.etcd import membership
 from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
 from raftctl.runbook.etcd.patience import while_progressing
@@ -78,6 +79,7 @@ class EtcdReplace(Runbook):
             as_learner=not joins_as_voter,
         )
         findings.append(_new_member(observed, name, url, removed_first=old_member if old_first else None))
+        findings.append(_certificates_rule(session, state))
 
         leave = f"remove node {old}"
         join = [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
@@ -114,6 +116,8 @@ class EtcdReplace(Runbook):
         rules = rules_to_remove(run, observed, is_meant=state.is_old)
         if not rules:
             return []  # the old member is removed already
+        if not run.has_begun("add"):  # the new member has yet to connect
+            rules.append(_certificates_rule(run.session, state))
         if "catch-up" in run.progress.done:
             is_up = number_of(run, state.is_new) in observed.up_without(self.params.old)
             measured = f"{state.name} {'is up' if is_up else 'is unreachable, or is not a voter'}"
@@ -161,6 +165,12 @@ class EtcdReplace(Runbook):
         new = f"Node {data['new_node']} ({data['name']})"
         old = f"node {data['node']} of cluster {data['cluster']}"
         return [f"{new} has replaced {old}, and has the same data as the other members."]
+
+
+def _certificates_rule(session: Session, state: EtcdReplaceState) -> Finding:
+    """Return the rule that the new member can connect to those that stay. The old member's certificates do not matter."""
+    staying = {node: member for node, member in session.etcd.listed_members().items() if not state.is_old(member)}
+    return can_return(session, {}, staying | {NO_NODE: Member(id=0)})  # the new member does not listen yet
 
 
 def _must_leave_first(observed: Observation, old: int) -> bool:

@@ -6,17 +6,19 @@ at the first member that does not return. Source: etcd's upgrade guides (one mem
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.actions.etcd.certificates import can_return
 from raftctl.advice import Command, see
 from raftctl.checks.etcd.rebuild import alarm_names
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import has_leader
+from raftctl.client.etcd.messages import Location
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, NO_NODE, Observation
@@ -27,7 +29,7 @@ from raftctl.runbook.builtin.rolling_restart import (
 from raftctl.runbook.etcd.driver import MemberDriver
 from raftctl.runbook.etcd.machine import EtcdRestartState, Machine, check_machines, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import Needs
-from raftctl.runbook.framework import Plan, Run
+from raftctl.runbook.framework import Plan, Run, Step
 from raftctl.runbook.state import facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy
@@ -68,8 +70,16 @@ class EtcdRestart(RollingRestart):
             state.committed = index_of(observed.leader.committed)
             machines = [locate(session, state, node, self.params.drivers[node], state.members[node]) for node in order]
             findings += drivers_work(machines, check_machines(session, machines), _ONLY_RESTART)
+        findings.append(_certificates_rule(session, state.members))
         notes = ["after a failure or Ctrl-C, raftctl starts the stopped member and restarts no other"]
         return self._plan_of(observed, state, findings, notes)
+
+    def step_of(self, node: int) -> Step:
+        def rules(run: Run, observed: Observation) -> list[Finding]:
+            certificates = _certificates_rule(run.session, {node: self.state.members[node]})
+            return [self.state.quorum_stays(observed, node), certificates]
+
+        return msgspec.structs.replace(super().step_of(node), rules=rules)
 
     def _try_tools(self, run: Run, *, node: int) -> None:
         """Check the driver of a member, unless the run has a member stopped.
@@ -126,6 +136,11 @@ class EtcdRestart(RollingRestart):
 
 def _is_restarted(run: Run, node: int) -> bool:
     return f"restart-{node}" in run.progress.done
+
+
+def _certificates_rule(session: Session, to_restart: Mapping[int, Location]) -> Finding:
+    client_urls = {node: location.client_url for node, location in to_restart.items()}
+    return can_return(session, client_urls, session.etcd.listed_members())
 
 
 def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder | None) -> list[Finding]:

@@ -72,6 +72,7 @@ from raftctl.runbook.etcd.restore_plan import (
     NAME,
     EtcdRestoreParams,
     EtcdRestoreState,
+    certificates_rule,
     listening,
     never_start,
     new_cluster_id,
@@ -165,6 +166,7 @@ class EtcdRestore(Runbook):
         """Return the rules of the stop. Members may have returned since the plan was made."""
         state = self.state
         rules = [self._latest_restore_rule(run), left_out_stopped(listening(self.params.given_up))]
+        rules.append(certificates_rule(run.session, self.params))
         if self._must_recheck_lost_quorum(observed):
             rules.append(quorum_lost(observed))
         # If the plan saw a quorum, it has already accepted the loss of new writes.

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.actions.etcd.certificates import can_return
 from raftctl.advice import Advice, Hint
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.restore import (
@@ -199,6 +200,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
         _has_space(needed_here),
         *drivers_work(machines, check_machines(session, machines), Needs(load_bytes=state.load_bytes)),
+        certificates_rule(session, params),
         _no_other_restore(earlier),
         no_lock(observed, NO_NODE, lock_holder) if observed.statuses else _LOCK_UNKNOWN,
     ]
@@ -210,6 +212,12 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         notes=[*_losses(params, observed), *_cautions(params, session, observed, state)],
         state=state,
     )
+
+
+def certificates_rule(session: Session, params: EtcdRestoreParams) -> Finding:
+    """Return the rule that the restored members can connect to each other, and can be seen by the run."""
+    client_urls = {node: member.client_urls[0] for node, member in params.members.items()}
+    return can_return(session, client_urls, params.members)
 
 
 def _database_bytes(params: EtcdRestoreParams, observed: Observation) -> int:
