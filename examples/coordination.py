@@ -1,6 +1,7 @@
 """A service that follows its configuration, registers itself, and makes a daily report. See docs/python-client.md.
 
-It reaches the cluster of raftctl's current context. Start several, as in: python coordination.py web1 10.0.1.1:8000
+It reaches the cluster of raftctl's current context, such as that of `raftctl dev up --tls`.
+Start several, as in: python coordination.py web1 10.0.1.1:8000
 """
 
 import sys

@@ -1,4 +1,9 @@
-"""A replicated counter: three nodes in one process, a state machine of one's own, every trigger."""
+"""A replicated counter: three nodes in one process, a state machine of one's own, every trigger.
+
+raftctl cert ca --domain raft
+raftctl cert node 1 2 3 --host 127.0.0.1
+python counter.py
+"""
 
 import asyncio
 import tempfile
@@ -27,8 +32,14 @@ class Counter:
         self.value = int(b"".join(chunks))
 
 
+def tls_of(node):
+    return {"cert": f"certs/node-{node}.crt", "key": f"certs/node-{node}.key", "ca": "certs/ca.crt"}
+
+
 async def main(directory, members):
-    opening = (open_raft(f"{directory}/{i}", node_id=i, members=members, state_machine=Counter()) for i in members)
+    opening = (
+        open_raft(f"{directory}/{i}", node_id=i, members=members, state_machine=Counter(), tls=tls_of(i)) for i in members
+    )
     nodes = dict(zip(members, await asyncio.gather(*opening), strict=True))
     first = (await nodes[1].wait().leader()).leader
     assert first is not None

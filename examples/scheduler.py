@@ -1,4 +1,8 @@
-"""A scheduler on several machines that runs each job on one of them: python scheduler.py NODE
+"""A scheduler on several machines that runs each job on one of them.
+
+raftctl cert ca --domain raft
+raftctl cert node 1 2 3 --host 127.0.0.1
+for n in 1 2 3; do python scheduler.py $n & done
 
 When the machine that runs the jobs fails, another one goes on within a second. What a job writes to
 gets the token, and refuses lower ones.
@@ -23,8 +27,9 @@ JOBS = {"clean up": (1.0, clean_up)}  # how often, in seconds, and what
 
 
 async def main(node: int, directory: str = "data", members: dict[int, str] = MEMBERS) -> None:
+    tls = {"cert": f"certs/node-{node}.crt", "key": f"certs/node-{node}.key", "ca": "certs/ca.crt"}
     shared = AsyncShared()
-    raft = await open_raft(f"{directory}/{node}", node_id=node, members=members, state_machine=shared)
+    raft = await open_raft(f"{directory}/{node}", node_id=node, members=members, state_machine=shared, tls=tls)
 
     async def run_jobs(token: int) -> None:
         last_runs = shared.dict("last runs")

@@ -1,6 +1,6 @@
 """The state that the processes of workers.py share. To serve it, run in this directory:
 
-raftctl dev up --state-machine shop:Shop
+raftctl dev up --tls --dir cluster --state-machine shop:Shop
 """
 
 from raft_engine import Shared, command, query

@@ -1,6 +1,6 @@
 """Web workers, consumers and a cron job, in any number, on the cluster that runs shop.py.
 
-export SHOP_ENDPOINTS=http://127.0.0.1:9101,http://127.0.0.1:9102,http://127.0.0.1:9103
+export SHOP_ENDPOINTS=https://127.0.0.1:9101,https://127.0.0.1:9102,https://127.0.0.1:9103
 gunicorn -w 4 workers:app &
 python workers.py ship &
 curl -X POST localhost:8000/orders/apples
@@ -17,7 +17,13 @@ from shop import Shop
 from raft_engine import LockBusy
 from raft_engine.sync import connect
 
-shop = connect(Shop, os.environ["SHOP_ENDPOINTS"])  # no I/O yet, so it is safe before a fork
+shop = connect(  # no I/O yet, so it is safe before a fork
+    Shop,
+    os.environ["SHOP_ENDPOINTS"],
+    ca_file="cluster/certs/ca.crt",
+    cert_file="cluster/certs/client-dev.crt",
+    key_file="cluster/certs/client-dev.key",
+)
 app = Flask(__name__)
 
 

@@ -20,6 +20,7 @@ from raft_engine.recipes.client.endpoints import Access
 from raft_engine.recipes.client.remote import Machine, connected
 from raft_engine.recipes.watching import watch
 from raft_engine.server.node_config import SCRUB_INTERVAL_S
+from raft_engine.server.node_exposure import Waivers
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.opening import open_here
 from raft_engine.service.settings import Arguments
@@ -46,6 +47,7 @@ def open_raft(
     allowed_hosts: Collection[str] = (),
     trusted_proxies: Collection[str] = (),
     insecure_allow_plaintext: bool = False,
+    insecure_allow_anyone: bool = False,
     wait_s: float | None = None,
     scrub_interval_s: int = SCRUB_INTERVAL_S,
 ) -> SyncRaft:
@@ -69,14 +71,16 @@ def open_raft(
         dual_stack: Whether a port on `[::]` also accepts IPv4. With None, it does so only if it
             requires TLS and credentials.
         management: The `host:port` on which the node listens for raftctl and `connect`.
-        tls: The settings of `[tls]` in node.toml, such as `{"cert": …, "key": …, "ca": …}`.
-        tokens: The file with the tokens for the management endpoint.
+        tls: The settings of `[tls]` in node.toml, such as `{"cert": …, "key": …, "ca": …}`. A port
+            that is not on loopback needs TLS.
+        tokens: The file with the tokens for the management endpoint, which needs them unless it is on loopback.
         allowed_hosts: Further host names by which clients call the management endpoint.
         trusted_proxies: The addresses or networks of proxies whose `X-Forwarded-For` header names
             the client.
-        insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
-            If there is no `tokens` file, they also need no token, even with `tls`. The node then
-            raises the alarm `insecure_plaintext` or `insecure_anyone`.
+        insecure_allow_plaintext: Listen without TLS on addresses other than loopback. The node raises
+            the alarm `insecure_plaintext`.
+        insecure_allow_anyone: Without `tokens`, give every client all permissions at an endpoint that is
+            not on loopback. The node raises the alarm `insecure_anyone`.
         wait_s: How long the first start waits for the other members. None waits until all of them
             run.
         scrub_interval_s: The longest time between two comparisons of this node's state with the
@@ -88,7 +92,7 @@ def open_raft(
 
     Raises:
         ValueError: This node is not among the members.
-        ConfigError: A setting is invalid, or gevent or eventlet has replaced threads.
+        ConfigError: A setting is invalid or unsafe, or gevent or eventlet has replaced threads.
         StorageError: The directory cannot be used. `DirectoryLocked` means that another process has
             it open.
         TransportError: The node cannot listen on an address.
@@ -107,7 +111,7 @@ def open_raft(
         tokens=tokens,
         allowed_hosts=allowed_hosts,
         trusted_proxies=trusted_proxies,
-        insecure_allow_plaintext=insecure_allow_plaintext,
+        waivers=Waivers(plaintext=insecure_allow_plaintext, anyone=insecure_allow_anyone),
         scrub_interval_s=scrub_interval_s,
     )
     thread = EngineThread()

@@ -1,7 +1,7 @@
 """The endpoint as a part of another ASGI application, below any path.
 
-Without tokens only clients of this machine may use it, as the application may be reachable from
-other networks.
+It cannot know from where the application is reachable, and a client's address proves nothing behind a proxy. So it
+counts as reachable from other machines, and needs tokens or `insecure_allow_anyone`.
 """
 
 from __future__ import annotations
@@ -10,13 +10,17 @@ from collections.abc import Awaitable
 from typing import Any, Final
 from urllib.parse import quote
 
-from raft_engine.common.net.hosts import is_loopback
 from raft_engine.common.net.networks import unmapped
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import BASE_HEADERS, Receive, Scope, Send, problem_reply, send_reply
 from raft_engine.runtime.cross_thread import Home
 
+NO_TOKENS: Final = "the mounted endpoint has no tokens, so it refuses every client"
+NO_TOKENS_HINT: Final = (
+    'run `raftctl token create admin NAME`, and pass tokens="certs/tokens" to open_raft; '
+    "or accept the risk with insecure_allow_anyone=True"
+)
 _PASSED_ON: Final = ("type", "asgi", "http_version", "method", "scheme", "query_string", "headers", "client", "server")
 
 
@@ -26,13 +30,13 @@ class MountedApp:
 
     Args:
         home: The event loop of the engine, on which the endpoint runs.
-        is_open: Whether clients of other machines may use the endpoint without a token.
+        allows_anyone: Whether every client is an admin if the node has no tokens. Otherwise such a node serves no client.
     """
 
-    def __init__(self, app: ManagementApp, home: Home, *, is_open: bool) -> None:
+    def __init__(self, app: ManagementApp, home: Home, *, allows_anyone: bool) -> None:
         self._app = app
         self._home = home
-        self._is_open = is_open
+        self._allows_anyone = allows_anyone
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -42,9 +46,8 @@ class MountedApp:
                 await send({"type": "websocket.close", "code": 1000})
             return
         scope = _with_unmapped_client(scope)
-        if not self._admits(scope):
-            detail = "without tokens, this endpoint answers only clients on its own machine"
-            problem = ProblemError("forbidden", detail, hint="open the engine with tokens=FILE")
+        if not (self._allows_anyone or self._app.context.node.security.tokens):
+            problem = ProblemError("forbidden", NO_TOKENS, hint=NO_TOKENS_HINT)
             await send_reply(send, problem_reply(problem, None), BASE_HEADERS)
             return
         if self._home.is_current:
@@ -70,12 +73,6 @@ class MountedApp:
             return server_loop.run(lambda: send_coroutine(message))
 
         await self._home.run(lambda: self._app(_below_root(scope), receive_on_server_loop, send_on_server_loop))
-
-    def _admits(self, scope: Scope) -> bool:
-        if self._is_open or self._app.context.node.security.tokens:
-            return True
-        client = scope.get("client")
-        return client is not None and is_loopback(client[0])
 
 
 def _with_unmapped_client(scope: Scope) -> Scope:

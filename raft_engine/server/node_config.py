@@ -38,7 +38,14 @@ from raft_engine.management.protocol.access import (
     why_tokens_exposed,
 )
 from raft_engine.management.protocol.proxies import Network
-from raft_engine.server.node_exposure import Exposure, exposure_of, reach_in_words
+from raft_engine.server.node_exposure import (
+    Exposure,
+    Waivers,
+    Wording,
+    alarms_of_accepted_risks,
+    certificate_commands,
+    exposure_of,
+)
 from raft_engine.server.node_settings import keys_of, table_with
 from raft_engine.storage.directory.misplaced_data import holds_data
 from raft_engine.transport.dual_stack import Ipv4, is_any_ipv6
@@ -198,7 +205,11 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         dual_stack=_optional(listen, "listen.dual_stack", bool),
     )
     check_dual_stack(config, "listen.dual_stack")
-    risk_alarms = _alarm_or_refuse_risks(config, security_table)
+    waivers = Waivers(
+        plaintext=_optional(security_table, "security.insecure_allow_plaintext", bool) or False,
+        anyone=_optional(security_table, "security.insecure_allow_anyone", bool) or False,
+    )
+    risk_alarms = alarms_of_accepted_risks(config.exposure, waivers, _wording_of_risks(config))
     return msgspec.structs.replace(config, alarms=(*config.alarms, *risk_alarms))
 
 
@@ -473,63 +484,16 @@ def _proxy_network(written: object, section: str) -> Network:
     raise ConfigError(f'{section}trusted_proxies: {written!r} is not an IP address or a network, such as "10.0.0.0/24"')
 
 
-def _alarm_or_refuse_risks(config: NodeConfig, table: Mapping[str, object]) -> list[Alarm]:
-    """Return an alarm for each thing that other machines can do without credentials.
-
-    Raises:
-        ConfigError: The section [security] does not accept that risk.
-    """
-    accepts_plaintext = _optional(table, "security.insecure_allow_plaintext", bool)
-    accepts_anyone = _optional(table, "security.insecure_allow_anyone", bool)
-    exposure = config.exposure
-    alarms: list[Alarm] = []
-    if exposure.plaintext_management or exposure.plaintext_raft:
-        alarms.append(_alarm_or_refuse_plaintext(config, exposure, is_accepted=bool(accepts_plaintext)))
-    if exposure.admits_anyone:
-        alarms.append(_alarm_or_refuse_anyone(config, is_accepted=bool(accepts_anyone)))
-    return alarms
-
-
-def _alarm_or_refuse_plaintext(config: NodeConfig, exposure: Exposure, *, is_accepted: bool) -> Alarm:
-    """Return the alarm about the ports that other machines reach without encryption.
-
-    Raises:
-        ConfigError: The risk is not accepted.
-    """
-    ports = {}
-    if exposure.plaintext_management:
-        ports["listen.management"] = config.listen_management
-    if exposure.plaintext_raft:
-        ports["listen.raft"] = config.listen_raft
-    named = " and ".join(f"{setting} ({address})" for setting, address in ports.items())
-    detail = f"{named} {reach_in_words(*ports.values())}, without encryption"
-    if not is_accepted:
-        remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require"'
-        raise ConfigError(
-            f"{detail}; {remedy} (docs/security.md), listen on 127.0.0.1, "
-            "or accept that others can read and change the traffic: security.insecure_allow_plaintext = true"
-        )
-    if not exposure.has_tokens:
-        detail += " and without tokens: every client that reaches it has all permissions"
-    elif exposure.raft:
-        detail += "; a process that reaches listen.raft can change all data, whatever the tokens are"
-    remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require" on every node'
-    return Alarm("insecure_plaintext", detail, f"{remedy}, or listen on a network that only members reach")
-
-
-def _alarm_or_refuse_anyone(config: NodeConfig, *, is_accepted: bool) -> Alarm:
-    """Return the alarm about a management endpoint that admits every client.
-
-    Raises:
-        ConfigError: The risk is not accepted.
-    """
-    detail = f"every client that reaches listen.management ({config.listen_management}) has all permissions"
-    if not is_accepted:
-        raise ConfigError(
-            f"{detail}; set security.tokens to a tokens file (raftctl token create admin NAME writes a line), "
-            "or accept the risk with security.insecure_allow_anyone = true"
-        )
-    return Alarm("insecure_anyone", detail, "set security.tokens")
+def _wording_of_risks(config: NodeConfig) -> Wording:
+    commands = certificate_commands(config.cluster, config.bootstrap or {config.node_id: config.advertise})
+    return Wording(
+        management=f"listen.management ({config.listen_management})",
+        raft=f"listen.raft ({config.listen_raft})",
+        use_tls=f"run {commands}, and set [tls] (docs/security.md)",
+        require_tls='set tls.mode = "require" on every node',
+        use_tokens="run `raftctl token create admin NAME`, and set security.tokens to the tokens file",
+        waiver="security.insecure_allow_{} = true",
+    )
 
 
 def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:

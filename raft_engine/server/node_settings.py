@@ -72,7 +72,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         "Allow listening without encryption on addresses that other machines can reach. The node raises an alarm.", "false"
     ),
     "security.insecure_allow_anyone": Setting(
-        "With [tls] and no tokens, give every client all permissions, even from other machines. The node raises an alarm.",
+        "Without tokens, give every client all permissions, even from other machines. The node raises an alarm.",
         "false",
     ),
     "tls.cert": Setting("File with the certificate of this node, followed by any intermediate certificates, in PEM form."),

@@ -121,8 +121,9 @@ class ServiceRaft(Raft):
 
     @property
     def management_app(self) -> Any:
-        """The management endpoint as an ASGI application. The service can mount it below any
-        path.
+        """The management endpoint as an ASGI application. The service can mount it below any path.
+
+        Unless `open_raft` got `tokens` or `insecure_allow_anyone`, it answers every request with 403.
         """
         return self._make_app()
 

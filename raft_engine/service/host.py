@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -13,6 +14,7 @@ from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError, Rejected
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.server.node import Host
+from raft_engine.server.node_exposure import anyone_alarm
 from raft_engine.service.addresses import differing_addresses
 from raft_engine.service.forwarder import Forwarder
 from raft_engine.service.handle import ServiceRaft
@@ -21,6 +23,7 @@ from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.program import machine_kind, program_of, version_of
 from raft_engine.service.query_watch import QueryWatch
+from raft_engine.service.settings import USE_TOKENS
 from raft_engine.service.state_machine import InThread, MachineMaker, MachineSource, ServedMachine, ServiceMachine, is_object
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.types.deploys import Needs, SetAside
@@ -30,6 +33,8 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 if TYPE_CHECKING:
     from raft_engine.management.app import ManagementApp
+
+logger = logging.getLogger("raft_engine.node")
 
 AHEAD_S_MAX: Final = 60
 """How far the time of a replicated class may be ahead of this node's clock without an alarm."""
@@ -61,17 +66,17 @@ class ApplicationHost(Host):
 
     has_store = False
 
-    def __init__(self, state_machine: MachineSource, *, is_open: bool = False) -> None:
+    def __init__(self, state_machine: MachineSource, *, allows_anyone: bool = False) -> None:
         """Create the host.
 
         Args:
             state_machine: The state machine, or a class or function that creates it.
-            is_open: Whether clients on other machines may use a mounted endpoint without a token.
+            allows_anyone: Whether a mounted endpoint without tokens serves every client, instead of none.
         """
         self.forwarded = self._take_forwarded
         self.is_renewed = not is_object(state_machine)  # a class or function makes a new object for each engine
         self._source = state_machine
-        self._is_open = is_open
+        self._allows_anyone = allows_anyone
         self._home = Home()
         self._results = LocalResults()
         self._machine: ServiceMachine | None = None
@@ -193,10 +198,21 @@ class ApplicationHost(Host):
 
     def _management_app(self) -> Any:
         from raft_engine.management.app import ManagementApp
-        from raft_engine.management.mounted import MountedApp
+        from raft_engine.management.mounted import NO_TOKENS, NO_TOKENS_HINT, MountedApp
 
-        self._app = self._app or ManagementApp(self.node)
-        return MountedApp(self._app, self._home, is_open=self._is_open)
+        if self._app is None:
+            self._app = ManagementApp(self.node)
+            for alarm in self._mount_alarms():
+                logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
+            if not (self._allows_anyone or self.node.security.tokens):
+                logger.warning("%s (hint: %s)", NO_TOKENS, NO_TOKENS_HINT)
+        return MountedApp(self._app, self._home, allows_anyone=self._allows_anyone)
+
+    def _mount_alarms(self) -> list[Alarm]:
+        """Return the alarm about a mounted endpoint that admits every client."""
+        if self._app is None or not self._allows_anyone or self.node.security.tokens:
+            return []
+        return [anyone_alarm("the mounted endpoint", USE_TOKENS)]
 
     def exclusion(self) -> Alarm | None:
         """Return why the cluster runs without this node, if it does."""
@@ -206,7 +222,7 @@ class ApplicationHost(Host):
         alarms = [_with_application_hint(alarm) for alarm in of_node]
         if self._handle is not None:
             alarms += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
-        return (*alarms, *self._time_alarms())
+        return (*alarms, *self._mount_alarms(), *self._time_alarms())
 
     def _time_alarms(self) -> list[Alarm]:
         if not self.application or self._ahead_s() <= AHEAD_S_MAX:

@@ -17,6 +17,7 @@ from raft_engine.errors import Damaged, Fatal, StorageFailed, WrongDirectory
 from raft_engine.lifecycle.retries import STAY_HINT, StateMachineFullError, is_disk_full, stays_on_full_disk
 from raft_engine.server.node import Node
 from raft_engine.server.node_config import SCRUB_INTERVAL_S, NodeConfig
+from raft_engine.server.node_exposure import Waivers
 from raft_engine.service.addresses import add_management_addresses, differing_addresses
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft
@@ -54,6 +55,7 @@ async def open_raft(
     allowed_hosts: Collection[str] = (),
     trusted_proxies: Collection[str] = (),
     insecure_allow_plaintext: bool = False,
+    insecure_allow_anyone: bool = False,
     wait_s: float | None = None,
     scrub_interval_s: int = SCRUB_INTERVAL_S,
 ) -> ServiceRaft:
@@ -83,15 +85,16 @@ async def open_raft(
             use only `management_app`.
         tls: The settings of `[tls]` in node.toml, such as `{"cert": …, "key": …, "ca": …}`. All
             members and the management endpoint then use TLS. Changed files take effect without a
-            restart.
+            restart. A port that is not on loopback needs TLS.
         tokens: The file with the tokens for the management endpoint. It is read again when it
-            changes.
+            changes. An endpoint that is mounted, or is not on loopback, needs tokens.
         allowed_hosts: Further host names by which clients call the management endpoint.
         trusted_proxies: The addresses or networks of proxies whose `X-Forwarded-For` header names
             the client.
-        insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
-            If there is no `tokens` file, they also need no token, even with `tls`. The node then
-            raises the alarm `insecure_plaintext` or `insecure_anyone`.
+        insecure_allow_plaintext: Listen without TLS on addresses other than loopback. The node raises
+            the alarm `insecure_plaintext`.
+        insecure_allow_anyone: Without `tokens`, give every client all permissions at an endpoint that is
+            mounted, or is not on loopback. The node raises the alarm `insecure_anyone`.
         wait_s: How long the first start waits for the other members. None waits until all of them
             run. In either case, the cluster forms as soon as all members run.
         scrub_interval_s: The longest time between two comparisons of this node's state with the
@@ -121,7 +124,7 @@ async def open_raft(
         tokens=tokens,
         allowed_hosts=allowed_hosts,
         trusted_proxies=trusted_proxies,
-        insecure_allow_plaintext=insecure_allow_plaintext,
+        waivers=Waivers(plaintext=insecure_allow_plaintext, anyone=insecure_allow_anyone),
         scrub_interval_s=scrub_interval_s,
     )
     if is_object(state_machine):
@@ -140,7 +143,7 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
     """Implement `open_raft` with the engine on the current event loop."""
     node_config = node_config_of(given)
     members = node_config.bootstrap or {}
-    host = ApplicationHost(state_machine, is_open=given.insecure_allow_plaintext)
+    host = ApplicationHost(state_machine, allows_anyone=given.waivers.anyone)
     node = await _open_node(node_config, host)
     try:
         if not node.member.engine_starts:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
-from raft_engine.common.net.hosts import is_ip_address
 from raft_engine.config import Config
-from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import host_name
 from raft_engine.server.node_config import (
     SCRUB_INTERVAL_S,
@@ -22,11 +21,12 @@ from raft_engine.server.node_config import (
     read_tls,
     setting_path,
 )
-from raft_engine.server.node_exposure import reach_in_words
+from raft_engine.server.node_exposure import Waivers, Wording, alarms_of_accepted_risks, certificate_commands
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
-from raft_engine.types.metrics import Alarm
+
+USE_TOKENS: Final = 'run `raftctl token create admin NAME`, and pass tokens="certs/tokens"'
 
 
 class Arguments(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,7 +42,7 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True):
     tokens: str | Path | None
     allowed_hosts: Collection[str]
     trusted_proxies: Collection[str]
-    insecure_allow_plaintext: bool
+    waivers: Waivers
     scrub_interval_s: int = SCRUB_INTERVAL_S
     listen: str | None = None
     dual_stack: bool | None = None
@@ -52,7 +52,7 @@ def node_config_of(given: Arguments) -> NodeConfig:
     """Return the checked settings.
 
     Raises:
-        TypeError: `listen` or `dual_stack` has the wrong type.
+        TypeError: `listen`, `dual_stack` or a waiver has the wrong type.
         ValueError: This node is not among the members.
         ConfigError: An argument is invalid or unsafe.
     """
@@ -60,6 +60,9 @@ def node_config_of(given: Arguments) -> NodeConfig:
         raise TypeError(f'listen must be a string such as "0.0.0.0:7101", not {given.listen!r}')
     if not isinstance(given.dual_stack, bool | None):  # a true value such as "no" would open the port to IPv4
         raise TypeError(f"dual_stack must be True, False or None, not {given.dual_stack!r}")
+    for risk, waiver in msgspec.structs.asdict(given.waivers).items():
+        if waiver not in (True, False, None):  # a true value such as "no" would accept the risk
+            raise TypeError(f"insecure_allow_{risk} must be True or False, not {waiver!r}")
     if given.node_id not in given.members:
         raise ValueError(f"node {given.node_id} is not among the members {sorted(given.members)}")
     node_id = NodeId(given.node_id)
@@ -98,9 +101,8 @@ def node_config_of(given: Arguments) -> NodeConfig:
         dual_stack=given.dual_stack,
     )
     check_dual_stack(config, "dual_stack")
-    if not given.insecure_allow_plaintext:
-        _refuse_exposed_management(config)
-    return msgspec.structs.replace(config, alarms=(*alarms, *_exposure_alarms(config)))
+    risk_alarms = alarms_of_accepted_risks(config.exposure, given.waivers, _wording_of_risks(config, members))
+    return msgspec.structs.replace(config, alarms=(*alarms, *risk_alarms))
 
 
 def _tls_settings(given: Arguments, base: Path) -> TlsSettings | None:
@@ -121,50 +123,14 @@ def _with_management_url(address: NodeAddress, listen: str, tls: TlsSettings | N
     return NodeAddress(address.raft, f"{scheme}://{listen}")
 
 
-def _plaintext_risk(config: NodeConfig) -> str:
-    return f"management={config.listen_management!r} {reach_in_words(config.listen_management)}, without encryption"
-
-
-def _raft_risk(config: NodeConfig) -> str:
-    """Name the port in a way that is true even if other machines resolve its host name differently."""
-    host, _, port = config.listen_raft.rpartition(":")
-    is_name = not is_ip_address(host_name(config.listen_raft))
-    place = f"port {port} at the address that {host} has on this machine" if is_name else config.listen_raft
-    return f"every process that reaches {place} can read and change all data: there is no TLS between the members"
-
-
-def _anyone_risk(config: NodeConfig) -> str:
-    return f"every client that reaches management={config.listen_management!r} has all permissions"
-
-
-def _refuse_exposed_management(config: NodeConfig) -> None:
-    """Raise `ConfigError` if the management endpoint is exposed.
-
-    A raft port without TLS only gets an alarm, so that a first program runs without certificates.
-    """
-    exposure = config.exposure
-    if exposure.plaintext_management:
-        advice = "pass tls=…, listen on 127.0.0.1, or accept the risk with insecure_allow_plaintext=True"
-        raise ConfigError(f"{_plaintext_risk(config)}; {advice}")
-    if exposure.admits_anyone:
-        raise ConfigError(f"{_anyone_risk(config)}; pass tokens=FILE")
-
-
-def _exposure_alarms(config: NodeConfig) -> list[Alarm]:
-    """Return the alarms about ports that other machines can use without encryption or without a token."""
-    exposure = config.exposure
-    unencrypted = []
-    if exposure.plaintext_raft:
-        unencrypted.append(_raft_risk(config))
-    if exposure.plaintext_management:
-        no_tokens = "" if exposure.has_tokens else " and without tokens: every client has all permissions"
-        unencrypted.append(_plaintext_risk(config) + no_tokens)
-
-    alarms = []
-    if unencrypted:
-        hint = "open the engine with tls=…, or use a network that only members reach"
-        alarms.append(Alarm("insecure_plaintext", "; ".join(unencrypted), hint))
-    if exposure.admits_anyone:
-        hint = "pass tokens=FILE, and leave out insecure_allow_plaintext"
-        alarms.append(Alarm("insecure_anyone", _anyone_risk(config), hint))
-    return alarms
+def _wording_of_risks(config: NodeConfig, members: Mapping[NodeId, NodeAddress]) -> Wording:
+    stem = f"certs/node-{config.node_id}"
+    files = {"cert": f"{stem}.crt", "key": f"{stem}.key", "ca": "certs/ca.crt"}
+    return Wording(
+        management=f"management={config.listen_management!r}",
+        raft=f"the raft port ({config.listen_raft})",
+        use_tls=f"run {certificate_commands(config.cluster, members)}, and pass tls={files}",
+        require_tls='pass "mode": "require" in tls= on every node',
+        use_tokens=USE_TOKENS,
+        waiver="insecure_allow_{}=True",
+    )

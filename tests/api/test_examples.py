@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.ports import free_ports
+from tests.service.services import prepare_example
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter.py"
 
@@ -21,7 +22,9 @@ def free_addresses(count: int) -> dict[int, str]:
 
 
 @pytest.mark.slow
-async def test_counter_example(tmp_path, capsys):
+async def test_counter_example(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    prepare_example(EXAMPLE, tmp_path)
     spec = importlib.util.spec_from_file_location("counter", EXAMPLE)
     counter = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(counter)

@@ -316,7 +316,7 @@ async def test_a_certificate_that_is_refused_after_the_handshake_is_explained(tm
 
 async def test_a_mounted_endpoint(tmp_path):
     services = Services(tmp_path, 1, Shared)
-    await services.start()
+    await services.start(insecure_allow_anyone=True)
     app = Router([Mount("/raft", services.rafts[1].management_app)])
     host = uvicorn.Server(uvicorn.Config(app, lifespan="off", ws="none", log_config=None))
     with socket.create_server(("127.0.0.1", 0)) as listener:

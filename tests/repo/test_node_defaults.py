@@ -31,6 +31,7 @@ INTENDED = {
     "security.tokens": {"dev": None, "unit": True, "image": None, "chart": True},
     # A container listens on all its addresses, and other containers call it by the name of its service.
     "security.insecure_allow_plaintext": {"dev": None, "unit": None, "image": True, "chart": None},
+    "security.insecure_allow_anyone": {"dev": None, "unit": None, "image": True, "chart": None},
     "security.allowed_hosts": {"dev": None, "unit": None, "image": ["n1"], "chart": None},
 }
 

@@ -27,6 +27,7 @@ from embedding_1 import Counter as Counter
 class NewStock(Stock): ...
 
 members: dict[int, str]
+tls: dict[str, str]
 endpoints: list[str]
 shared: AsyncShared
 raft: ServiceRaft

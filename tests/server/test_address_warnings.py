@@ -28,7 +28,7 @@ def config_of(tmp_path, raft: str, management: str = "127.0.0.1"):
         "data_dir": "data",
         "listen": {"raft": f"{raft}:7101", "management": f"{management}:9101"},
         "advertise": {"raft": "db1:7101", "management": "http://db1:9101"},
-        "security": {"insecure_allow_plaintext": True},
+        "security": {"insecure_allow_plaintext": True, "insecure_allow_anyone": True},
     }
     return parse_node_config(document, tmp_path)
 
@@ -105,10 +105,12 @@ async def test_open_raft_logs_it_and_stays_on_loopback(tmp_path, resolver, caplo
     monkeypatch.setattr(logging.getLogger("raft_engine.node"), "filters", [notice])
     (port,) = free_ports(1)
     members = {1: f"db1:{port}", 2: "db2:7101"}
-    raft = await open_raft(tmp_path / "data", node_id=1, members=members, state_machine=Counter(), wait_s=0)
+    raft = await open_raft(
+        tmp_path / "data", node_id=1, members=members, state_machine=Counter(), wait_s=0, insecure_allow_plaintext=True
+    )
     try:
         await asyncio.wait_for(logged.wait(), DEADLINE_S)
     finally:
         await raft.shutdown()
     assert "set listen= to" in caplog.text
-    assert f"reaches db1:{port}" not in caplog.text
+    assert f"(db1:{port}) may be reachable" in caplog.text

@@ -201,7 +201,13 @@ async def test_open_raft_listens_where_it_is_told(tmp_path, dual_stack):
     advertised, port = free_ports(2)
     members = {1: f"127.0.0.1:{advertised}"}
     raft = await open_raft(
-        tmp_path / "data", node_id=1, members=members, state_machine=Counter(), listen=f"[::]:{port}", dual_stack=dual_stack
+        tmp_path / "data",
+        node_id=1,
+        members=members,
+        state_machine=Counter(),
+        listen=f"[::]:{port}",
+        dual_stack=dual_stack,
+        insecure_allow_plaintext=True,
     )
     try:
         assert (accepts("::1", port), accepts("127.0.0.1", port)) == (True, bool(dual_stack))
@@ -214,7 +220,13 @@ def test_the_blocking_open_raft_listens_where_it_is_told(tmp_path):
     advertised, port = free_ports(2)
     members = {1: f"127.0.0.1:{advertised}"}
     with sync.open_raft(
-        tmp_path / "data", node_id=1, members=members, state_machine=Counter, listen=f"[::]:{port}", dual_stack=True
+        tmp_path / "data",
+        node_id=1,
+        members=members,
+        state_machine=Counter,
+        listen=f"[::]:{port}",
+        dual_stack=True,
+        insecure_allow_plaintext=True,
     ):
         assert (accepts("127.0.0.1", port), accepts("127.0.0.1", advertised)) == (True, False)
 

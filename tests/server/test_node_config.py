@@ -206,13 +206,6 @@ def test_an_address_others_can_reach_is_refused(tmp_path, key):
     assert "insecure_allow_plaintext" in message
 
 
-def test_the_spelled_out_override_starts_with_an_alarm(tmp_path):
-    text = GOOD.replace("127.0.0.1", "192.0.2.1") + "[security]\ninsecure_allow_plaintext = true\n"
-    alarms = load(tmp_path, text).alarms
-    assert [alarm.code for alarm in alarms] == ["insecure_plaintext"]
-    assert "without tokens" in alarms[0].detail
-
-
 def test_tokens_are_read_from_their_file_beside_the_node_file(tmp_path):
     (tmp_path / "tokens").write_text(f"operate bot {hash_token('secret')}\n")
     security = load(tmp_path, GOOD + '[security]\ntokens = "tokens"\n').security

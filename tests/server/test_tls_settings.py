@@ -84,6 +84,8 @@ def test_a_fingerprint_may_be_written_as_openssl_prints_it(tmp_path):
         ("", "insecure_allow_plaintext"),
         (f"{ALLOW}[security]\n{TOKENS}", "insecure_allow_plaintext"),
         (FILES, "insecure_allow_anyone"),
+        ("[security]\ninsecure_allow_plaintext = true\n", "insecure_allow_anyone"),
+        ("[security]\ninsecure_allow_anyone = true\n", "insecure_allow_plaintext"),
         (f"{FILES}[security]\ninsecure_allow_plaintext = true\n", "insecure_allow_anyone"),
     ],
 )
@@ -99,7 +101,10 @@ def test_a_reachable_address_needs_tls_and_a_credential(tmp_path, text, message)
         (f"{FILES}[security]\n{TOKENS}", []),
         (f"{FILES}[security]\ninsecure_allow_anyone = true\n", ["insecure_anyone"]),
         (f"{ALLOW}[security]\n{TOKENS}insecure_allow_plaintext = true\n", ["insecure_plaintext"]),
-        ("[security]\ninsecure_allow_plaintext = true\n", ["insecure_plaintext"]),
+        (
+            "[security]\ninsecure_allow_plaintext = true\ninsecure_allow_anyone = true\n",
+            ["insecure_plaintext", "insecure_anyone"],
+        ),
     ],
 )
 def test_what_is_accepted_by_name_starts_with_an_alarm(tmp_path, text, codes):
@@ -108,7 +113,7 @@ def test_what_is_accepted_by_name_starts_with_an_alarm(tmp_path, text, codes):
 
 def test_tokens_do_not_protect_the_port_for_nodes_and_the_alarm_says_so(tmp_path):
     (alarm,) = load(tmp_path, f"[security]\n{TOKENS}insecure_allow_plaintext = true\n", REACHABLE).alarms
-    assert "reaches listen.raft can change all data, whatever the tokens are" in alarm.detail
+    assert "reaches the raft port can read and change all data, whatever the tokens are" in alarm.detail
 
 
 # --- certificates of clients ---

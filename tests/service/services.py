@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
+import os
+import shlex
+import subprocess
+import sys
 from pathlib import Path
 
 from raft_engine import BEFORE_LOG, Config, EntryKind, LogId, open_raft
@@ -129,3 +134,21 @@ class Services:
 
 def node_of(raft):
     return raft._close.__self__.node
+
+
+def run_raftctl(directory: Path, line: str) -> str:
+    """Run a command in a directory, which also has its contexts and its state. Return the output."""
+    state = {"RAFTCTL_STATE": str(directory / "state"), "RAFTCTL_CONFIG": str(directory / "config.toml")}
+    words = [sys.executable, "-m", "raftctl", *shlex.split(line)]
+    done = subprocess.run(
+        words, cwd=directory, env=os.environ | state, capture_output=True, text=True, timeout=120, check=False
+    )
+    assert 0 == done.returncode, done.stdout + done.stderr
+    return done.stdout
+
+
+def prepare_example(example: Path, directory: Path) -> None:
+    """Run the commands of raftctl with which the docstring of an example begins."""
+    paragraph = example.read_text("utf-8").split("\n\n")[1]
+    for line in itertools.takewhile(lambda line: line.startswith("raftctl "), paragraph.splitlines()):
+        run_raftctl(directory, line.removeprefix("raftctl "))

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("steady_clock")]
 
 @pytest.fixture
 async def raft(started):
-    raft = await (await started(1, AsyncShared())).leader()
+    raft = await (await started(1, AsyncShared(), insecure_allow_anyone=True)).leader()
     await until(lambda: raft.state_machine.raft_state.is_recorded)
     for _ in range(2):
         await raft.state_machine.counter("a").add(1)

@@ -121,29 +121,6 @@ async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(started,
     assert not {raft._home.thread, threading.get_ident()} & {*threads}
 
 
-async def test_the_endpoint_can_be_mounted_below_any_path(alone):
-    async def outer(scope, receive, send):
-        await alone.rafts[1].management_app({**scope, "root_path": "/raft"}, receive, send)
-
-    transport = httpx.ASGITransport(outer, client=("127.0.0.1", 4000))
-    async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1:8000/raft") as client:
-        assert 1 == (await client.get("/v1/status")).json()["node_id"]
-        assert 200 == (await client.put(LOCK, content=b"mine")).status_code
-
-
-async def test_without_tokens_a_mounted_endpoint_answers_only_its_own_machine(alone):
-    transport = httpx.ASGITransport(alone.rafts[1].management_app, client=("10.1.2.3", 4000))
-    async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1:8000") as client:
-        assert 403 == (await client.get("/v1/status")).status_code
-
-
-@pytest.mark.parametrize(("host", "status"), [("::ffff:127.0.0.1", 200), ("::ffff:10.1.2.3", 403)])
-async def test_a_mounted_endpoint_knows_a_mapped_client_by_its_ipv4_address(alone, host, status):
-    transport = httpx.ASGITransport(alone.rafts[1].management_app, client=(host, 4000))
-    async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1:8000") as client:
-        assert status == (await client.get("/v1/status")).status_code
-
-
 async def test_members_tell_each_other_their_status_without_an_endpoint(tmp_path, http, monkeypatch):
     monkeypatch.setattr("raft_engine.management.routes.cluster_status.MEMBER_ANSWERS_WITHIN_S", 60)
     monkeypatch.setattr("raft_engine.lifecycle.member.ASK_TIMEOUT_S", 60)

@@ -4,7 +4,9 @@ node.toml.
 
 from __future__ import annotations
 
+import ast
 import asyncio
+import re
 
 import httpx
 import pytest
@@ -13,10 +15,11 @@ from raft_engine import Member, open_raft, sync
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.errors import ConfigError, TransportError
 from raft_engine.server.node_config import parse_node_config
+from raft_engine.server.node_exposure import Waivers
 from raft_engine.service.settings import Arguments, node_config_of
 from tests.certificates import Authority
 from tests.ports import free_ports
-from tests.service.services import CONFIG, Counter, Services
+from tests.service.services import CONFIG, Counter, Services, run_raftctl
 
 
 def tls_of(authority, node_id: int, **more):
@@ -59,10 +62,12 @@ async def test_members_speak_tls_and_forward_writes_over_it(tmp_path):
 @pytest.mark.parametrize(
     ("how", "message"),
     [
-        ({}, r"without encryption; pass tls=…"),
-        ({"tls": {"cert": "x", "key": "x", "ca": "x"}}, r"has all permissions; pass tokens=FILE"),
+        ({}, r"without encryption; .* pass tls=.* has all permissions; .* pass tokens="),
+        ({"tls": {"cert": "x", "key": "x", "ca": "x"}}, r"has all permissions; .* pass tokens="),
+        ({"insecure_allow_plaintext": True}, "insecure_allow_anyone=True"),
+        ({"insecure_allow_anyone": True}, "insecure_allow_plaintext=True"),
         ({"tls": {"cert": "x"}}, r"tls\.key is missing"),
-        ({"tls": {"cert": "x", "key": "x", "ca": "x"}, "insecure_allow_plaintext": True}, "x cannot be read: No such file"),
+        ({"tls": {"cert": "x", "key": "x", "ca": "x"}, "insecure_allow_anyone": True}, "x cannot be read: No such file"),
     ],
 )
 async def test_a_reachable_endpoint_needs_tls_and_tokens(tmp_path, how, message):
@@ -86,7 +91,7 @@ TLS = {"cert": "x", "key": "x", "ca": "x"}
         ("127.0.0.1:7101", "127.0.0.1:9101", TLS, []),
         ("192.0.2.1:7101", None, TLS, []),
         ("192.0.2.1:7101", None, None, ["insecure_plaintext"]),
-        ("127.0.0.1:7101", "192.0.2.1:9101", None, ["insecure_plaintext"]),
+        ("127.0.0.1:7101", "192.0.2.1:9101", None, ["insecure_plaintext", "insecure_anyone"]),
         ("192.0.2.1:7101", "192.0.2.1:9101", TLS, ["insecure_anyone"]),
         ("192.0.2.1:7101", "192.0.2.1:9101", TLS | {"mode": "allow"}, ["insecure_plaintext", "insecure_anyone"]),
     ],
@@ -103,7 +108,7 @@ def test_an_accepted_risk_raises_the_same_alarms_as_in_a_node_toml(tmp_path, raf
         tokens=None,
         allowed_hosts=(),
         trusted_proxies=(),
-        insecure_allow_plaintext=True,
+        waivers=Waivers(plaintext=True, anyone=True),
     )
     document = {
         "cluster": "shop",
@@ -116,11 +121,73 @@ def test_an_accepted_risk_raises_the_same_alarms_as_in_a_node_toml(tmp_path, raf
         assert [alarm.code for alarm in config.alarms] == alarms
 
 
-async def test_such_a_program_without_an_endpoint_has_it_in_its_log(tmp_path, caplog):
-    """Its address is none of this machine, so it does not start."""
+async def test_an_accepted_risk_is_logged_before_the_start(tmp_path, caplog):
+    """The address is none of this machine, so the node does not start."""
+    members = {1: "192.0.2.1:7101"}
     with pytest.raises(TransportError, match="cannot listen"):
-        await open_raft(tmp_path / "data", node_id=1, members={1: "192.0.2.1:7101"}, state_machine=Counter)
-    assert "every process that reaches 192.0.2.1:7101 can read and change all data" in caplog.text
+        await open_raft(tmp_path / "data", node_id=1, members=members, state_machine=Counter, insecure_allow_plaintext=True)
+    assert "the raft port (192.0.2.1:7101) can be reached from other machines" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "how",
+    [
+        {"members": {1: "192.0.2.1:7101"}},
+        {"members": {1: "db1:7101"}},
+        {"members": {1: "127.0.0.1:7101"}, "listen": "0.0.0.0:7101"},
+        {"members": {1: "192.0.2.1:7101"}, "tls": TLS | {"mode": "allow"}},
+        {"members": {1: "192.0.2.1:7101"}, "insecure_allow_anyone": True},
+    ],
+)
+@pytest.mark.parametrize("is_blocking", [False, True])
+def test_a_reachable_raft_port_needs_tls(tmp_path, how, is_blocking):
+    opening = sync.open_raft if is_blocking else lambda *given, **named: asyncio.run(open_raft(*given, **named))
+    with pytest.raises(ConfigError, match="insecure_allow_plaintext=True"):
+        opening(tmp_path / "data", node_id=1, state_machine=Counter, **how)
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.slow
+async def test_a_port_is_judged_by_the_address_on_which_it_listens(started):
+    """A proxy on the node's machine may provide the encryption."""
+    await started(1, members={1: "192.0.2.1:7101"}, listen=f"127.0.0.1:{free_ports(1)[0]}")
+
+
+@pytest.mark.parametrize("name", ["insecure_allow_plaintext", "insecure_allow_anyone"])
+async def test_a_text_accepts_no_risk(tmp_path, name):
+    with pytest.raises(TypeError, match=name):
+        await open_raft(tmp_path, node_id=1, members={1: "127.0.0.1:1"}, state_machine=Counter, **{name: "false"})
+
+
+@pytest.mark.slow
+async def test_the_commands_and_the_argument_in_the_refusal_start_the_node(tmp_path, monkeypatch, started):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ConfigError) as refusal:
+        await started(1, cluster="Shop", members={1: "192.0.2.1:7101", 2: "[2001:db8::2]:7101", 3: "db3:7101"})
+    commands = re.findall("`raftctl (.*?)`", str(refusal.value))
+    assert len(commands) == 2
+    for command in commands:
+        await asyncio.to_thread(run_raftctl, tmp_path, command)
+    tls = ast.literal_eval(re.search(r"tls=(\{.*?\})", str(refusal.value))[1])
+    await started(1, cluster="Shop", tls=tls)
+
+
+@pytest.mark.slow
+async def test_a_plaintext_service_moves_to_tls_node_by_node(tmp_path, started):
+    authority = Authority(tmp_path / "certs")
+    services = await started()
+    for node_id in services.members:
+        authority.node(node_id, "shop")
+    written = 0
+    for mode in ("allow", "require"):
+        for node_id in services.members:
+            await services.stop(node_id)
+            await services.start(node_id, tls=tls_of(authority, node_id, mode=mode))
+            await services.until_connected()
+            await services.leader()
+            for raft in services.rafts.values():
+                written += 1
+                assert (await raft.client_write(b"1", forward=True, timeout_s=30)).result == written
 
 
 @pytest.mark.slow
