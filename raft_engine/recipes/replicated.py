@@ -65,6 +65,7 @@ from raft_engine.recipes.definition.calls import (
     query,
 )
 from raft_engine.recipes.definition.copies import detached
+from raft_engine.recipes.definition.defaultdicts import defaultdicts_of, insertions_undone
 from raft_engine.recipes.definition.styles import styled
 from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.member import MemberClient, RemoteCalls
@@ -365,11 +366,13 @@ class Replicated(ServedMachine):
         The function sees the initial values of the attributes that are set aside among `members`.
         """
         hidden_attributes = hidden_from_queries(self.raft_state, members)
+        tracker = self.raft_state.tracker
+        defaultdicts = defaultdicts_of(self, tracker.used, tracker.nested)
         self.raft_readers.add(get_ident())
         try:
-            if not hidden_attributes:
+            if not hidden_attributes and not defaultdicts:
                 return function(self)
-            with self.raft_state.tracker.query(hidden_attributes):
+            with tracker.query(hidden_attributes), insertions_undone(defaultdicts):
                 return function(self)
         finally:
             self.raft_readers.discard(get_ident())

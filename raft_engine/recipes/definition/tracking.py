@@ -34,12 +34,13 @@ import contextlib
 import functools
 import logging
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from threading import get_ident
 from types import FunctionType
 from typing import Any, Final
 
 from raft_engine.recipes.definition import attributes
+from raft_engine.recipes.definition.defaultdicts import with_nested_defaultdicts
 from raft_engine.recipes.definition.unstorable import changes_with_use, copy_of, differs_in_data, is_stateless
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.values.exact import CannotKeep, Reader, Writer
@@ -69,9 +70,10 @@ class Tracker:
         used: The attributes that are state: the declared ones, and those that commands use.
         unstorable: Why the other first values cannot be stored.
         factories: The factories of the first values that are a `defaultdict`.
+        nested: The attributes that may have a `defaultdict` below their top level.
     """
 
-    def __init__(self, machine: Any, declared: Collection[str], names: Names) -> None:
+    def __init__(self, machine: Any, declared: Mapping[str, Any], names: Names) -> None:
         """Record the first values.
 
         Raises:
@@ -121,6 +123,7 @@ class Tracker:
         self._first_copies: dict[str, Any] = {}
         """Copies of the first values in `unstorable`, as far as they can be copied."""
         self._record_first_values(undeclared)
+        self.nested = with_nested_defaultdicts(declared, {name: self._value(name) for name in self.first})
 
         self._watch_unused_mutables()
 

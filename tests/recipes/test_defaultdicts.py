@@ -1,0 +1,67 @@
+"""A query leaves no key in a defaultdict: recipes/definition/defaultdicts.py."""
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+
+import pytest
+
+from raft_engine import Replicated, command, query
+from raft_engine.testing.memory_cluster import MemoryCluster
+
+
+@dataclass
+class Shelf:
+    counts: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
+
+
+class Shop(Replicated):
+    flat: defaultdict[str, int] = defaultdict(int)  # noqa: RUF012
+    made: dict[str, dict[str, int]] = defaultdict(lambda: defaultdict(int))  # noqa: RUF012
+    listed: dict[str, list[defaultdict[str, int]]]
+    shelves: dict[str, Shelf]
+
+    def __init__(self):
+        super().__init__()
+        self.unannotated = {"a": defaultdict(int)}
+
+    @command
+    def fill(self) -> None:
+        self.flat["known"] += 1
+        self.made["a"]["known"] += 1
+        self.listed = {"empty": [], "a": [defaultdict(int, known=1)]}
+        self.shelves["a"] = Shelf(defaultdict(int, known=1))
+        self.unannotated["a"]["known"] += 1
+
+    @query
+    def counts(self, key: str, fails: bool = False) -> list[int]:
+        places = [self.flat, self.made["a"], self.listed["a"][0], self.shelves["a"].counts, self.unannotated["a"]]
+        found = [place[key] for place in places]
+        self.made[key][key]
+        if fails:
+            raise LookupError(key)
+        return found
+
+
+@pytest.fixture
+def cluster():
+    cluster = MemoryCluster({1: Shop})
+    cluster.client(Shop).fill()
+    return cluster
+
+
+def test_a_missing_key_reads_as_its_default_and_is_not_inserted(cluster):
+    before = cluster.snapshot(1)
+    assert [cluster.client(Shop).counts(key) for key in ("known", "missing")] == [[1] * 5, [0] * 5]
+    assert cluster.snapshot(1) == before
+
+
+def test_a_query_that_fails_leaves_no_key_either(cluster):
+    before = cluster.snapshot(1)
+    with pytest.raises(LookupError):
+        cluster.client(Shop).counts("missing", fails=True)
+    assert cluster.snapshot(1) == before
+
+
+def test_look_leaves_no_key(cluster):
+    assert cluster.client(Shop).look(lambda shop: shop.flat["missing"]) == 0
+    assert cluster.nodes[1].flat == {"known": 1}
