@@ -2,7 +2,7 @@
 
     python benchmarks/put_cost.py COMMIT [--publish]
 
-The commit must be of version 0.7.0 or later. `request_cost.py` describes what is counted.
+The commit must be of version 0.9.0 or later. `request_cost.py` describes what is counted.
 """
 
 from __future__ import annotations

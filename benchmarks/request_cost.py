@@ -22,12 +22,8 @@ from typing import Any
 
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.server.node_config import parse_node_config
 from raft_engine.types.metrics import ServerState
-
-try:
-    from raft_engine.server.node_config import parse_node_config
-except ModuleNotFoundError:  # the compared commit is of version 0.8.0 or earlier
-    from raft_engine.node_config import parse_node_config
 
 CALLS = "call"
 INSTRUCTIONS = "opcode"

@@ -12,7 +12,6 @@ import base64
 import json
 import os
 import random
-import re
 import shlex
 import shutil
 import signal
@@ -43,13 +42,13 @@ RAFT = {"election_timeout_min_ms": 3000, "election_timeout_max_ms": 6000, "heart
 on a busy machine too.
 """
 STEADY = RAFT | {"stall_timeout_ms": 60_000}
-"""A slow disk causes no alarm and no handover either. Releases before 0.5 are started without the setting."""
+"""A slow disk causes no alarm and no handover either."""
 QUICK = {"election_timeout_min_ms": 300, "election_timeout_max_ms": 600, "heartbeat_interval_ms": 60}
 """For tests in which leaders die: they have to be ready for one more election at any time."""
 CALM = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000, "heartbeat_interval_ms": 60}
 """For tests in between: they wait for a leader to give up, and rely on one before."""
-READ_AGAIN = {421, 503, 504}
-"""The statuses of a read without a leader. Releases before 0.7 reply 421 if the leader changes during the read."""
+READ_AGAIN = {503, 504}
+"""The statuses of a read without a leader."""
 LAST_LINES = 30
 """Of each log and each output, in the report of a test that failed."""
 LAST_RUNS = 6
@@ -236,8 +235,6 @@ class Node:
     def launch(self, *options: str, before: Sequence[str] = ()) -> None:
         """Start the process, and wait for nothing."""
         assert not self.alive
-        if self.source != ROOT:
-            self.config.write_text(re.sub(r"stall_timeout_ms = .*", "", self.config.read_text("utf-8")), "utf-8")
         words = ["serve", "--config", str(self.config), *options]
         if self.forks and not before and self.source == ROOT:
             self.process = forked.ForkedNode(words, self.log, self.source)

@@ -42,6 +42,8 @@ RELEASED = {
     "0.8.0": "ee3bcf0",
     "0.9.0": "bc941c5",
 }
+*OLDER_RELEASES, LAST_RELEASE = RELEASED
+"""This version runs beside the last release. It only opens the data of the older ones."""
 
 
 def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:

@@ -15,7 +15,6 @@ from raftctl.actions.backups.backup_file import BackupFile
 from tests.acceptance.cluster import QUICK, Cluster, Load, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.lived_in import LivedIn
-from tests.acceptance.releases import old_raftctl, source_of
 
 pytestmark = pytest.mark.full
 
@@ -131,19 +130,6 @@ def test_an_interrupted_stream_is_resumed_and_builds_no_snapshot(make_cluster: C
     assert (resumed["resumed"], resumed["up_to_date"], len(contents(tmp_path / "x"))) == (True, True, FILLERS)
     assert "saving: " in cluster.raftctl("backup", "save", str(tmp_path / "x")).stderr
     assert node.status()["snapshot"] == snapshot
-
-
-def test_backups_pass_between_this_version_and_0_2(make_cluster: ClusterMaker, tmp_path: Path):
-    cluster, released = make_cluster(2), source_of("ef15685", tmp_path)
-    cluster[1].source = released
-    cluster.begin()
-    cluster.put("k", b"v")
-    for node in "12":
-        new, old = tmp_path / f"new-{node}", tmp_path / f"old-{node}"
-        cluster.raftctl("backup", "save", str(new), "--node", node)
-        old_raftctl(cluster, released, "backup", "save", str(old), "--node", node)
-        assert old_raftctl(cluster, released, "backup", "get", str(new), "k") == "v"
-        assert contents(old)["k"] == b"v"
 
 
 def test_a_large_backup_goes_through_tls_into_a_pipe(lived_in: LivedIn, tmp_path: Path):

@@ -14,9 +14,8 @@ import httpx
 import pytest
 
 from raft_engine.testing.sim.linearizability import History
-from tests.acceptance.cluster import ROOT, wait_until
-from tests.acceptance.haproxy import PAGE, SNI_FROM_HOST, block, haproxy, prepare_nodes
-from tests.acceptance.releases import RELEASED, source_of
+from tests.acceptance.cluster import wait_until
+from tests.acceptance.haproxy import PAGE, SNI_FROM_HOST, haproxy, prepare_nodes
 
 pytestmark = pytest.mark.full
 CLIENTS = 6
@@ -160,21 +159,3 @@ def test_with_the_leader_probe_the_balancer_follows_the_leader(cluster):
         successor = cluster.followers()[0]
         cluster.raftctl("transfer-leader", "--to", str(successor.node_id), "--yes")
         wait_until(lambda: is_served_by(successor), "only the new leader gets requests")
-
-
-def test_a_follower_replies_421_until_the_leader_is_upgraded(make_cluster, tmp_path):
-    cluster = make_cluster()
-    for node in cluster:
-        node.source = source_of(RELEASED["0.5.0"], tmp_path)
-    cluster.begin()
-    first, second = cluster.followers()
-    for node in (first, second):
-        node.terminate()
-        node.source, node.extra = ROOT, block("Forward writes", "toml")
-        cluster.write_config(node)
-        node.start()
-        cluster.healthy()
-    refused = first.put("k", b"1")
-    assert (refused.status_code, refused.json()["leader"]["id"]) == (421, cluster.leader().node_id)
-    cluster.raftctl("transfer-leader", "--to", str(second.node_id), "--yes")
-    assert first.put("k", b"2").status_code == 200

@@ -1,4 +1,4 @@
-"""Real nodes whose states are damaged or differ, the advice for them, and nodes of 0.3.0 beside them."""
+"""Real nodes whose states are damaged or differ, and the advice for them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import pytest
 
 from raft_engine.sync import connect
 from tests.acceptance.cluster import Cluster, Node
-from tests.acceptance.releases import source_of
 from tests.kv.database_files import execute
 from tests.service.lottery import Lottery
 
@@ -65,25 +64,3 @@ def test_no_node_is_wiped_when_every_voter_is_damaged(cluster: Cluster):
     for node in cluster:
         refused = cluster.raftctl("rejoin-node", str(node.node_id), "--dry-run", code=5)
         assert "transfer-leader" not in refused.stdout + refused.stderr
-
-
-def test_a_node_of_0_3_0_is_not_compared_and_takes_over_from_a_damaged_leader(make_cluster, tmp_path):
-    cluster = make_cluster()
-    new, drained, old = cluster
-    old.source = source_of("488896d", tmp_path)
-    compare_every_second(cluster)
-    cluster.begin()
-    cluster.put("key", b"value")
-    new.wait(
-        lambda status: status["scrub"] and (status["scrub"]["equal"], status["scrub"]["not_comparable"]) == ([2], [3]),
-        "a comparison",
-    )
-    assert [alarms(node.status()) for node in cluster] == [[]] * 3
-    if cluster.leader() is not new:
-        cluster.raftctl("transfer-leader", "--to", "1", "--yes")
-    cluster.raftctl("drain", str(drained.node_id), "--yes")
-    new.post("/v1/trigger/snapshot", wait="60s").raise_for_status()
-    alter(new, b"key")
-    old.wait(lambda status: status["state"] == "leader", "the old node takes over")
-    cluster.raftctl("rejoin-node", "1", "--yes", "--confirm", cluster.name)
-    assert (new.read("key"), alarms(new.status())) == (b"value", [])

@@ -46,7 +46,8 @@ def write_and_snapshot(cluster: Cluster) -> None:
     for number in range(COUNT):
         cluster.put(f"k{number}", VALUE)
     cluster.settled()
-    cluster.raftctl("snapshot", "--all")
+    for node in cluster:
+        node.post("/v1/trigger/snapshot", wait="60s").raise_for_status()
     cluster.put("after", b"the snapshot")
 
 

@@ -1,12 +1,11 @@
-"""The database as the snapshot, in real nodes: rejoins, damage, other stores and earlier releases."""
+"""The database as the snapshot, in real nodes: rejoins, damage and other stores."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.acceptance.cluster import ROOT, Cluster, Load, Node, missing, wait_until
+from tests.acceptance.cluster import Cluster, Node, wait_until
 from tests.acceptance.contents import assert_equal_contents
-from tests.acceptance.releases import RELEASED, old_raftctl, source_of
 from tests.kv.database_files import execute
 
 pytestmark = pytest.mark.full
@@ -38,11 +37,6 @@ def restart(cluster: Cluster, node: Node, extra: str) -> None:
     node.extra = extra
     cluster.write_config(node)
     node.start()
-
-
-def lead(cluster: Cluster, node: Node) -> None:
-    if cluster.leader() is not node:
-        cluster.raftctl("transfer-leader", "--to", str(node.node_id), "--yes")
 
 
 def test_the_scrub_finds_damage_and_a_rejoin_sends_the_leaders_file(lived_in):
@@ -98,54 +92,3 @@ def test_a_restored_single_voter_builds_a_full_snapshot(lived_in):
     (node,) = lived_in.start_empty(1)
     lived_in.raftctl("backup", "restore", "now.raftbackup", "--member", lived_in.address(1), "--yes")
     wait_until(lambda: snapshots(node) == ["full"], "it has a second copy")
-
-
-@pytest.mark.parametrize(("version", "kind"), [("0.2.0", "full"), ("0.3.0", "point")])
-def test_nodes_of_two_versions_rebuild_each_other_under_load(make_cluster, tmp_path, version, kind):
-    released = source_of(RELEASED[version], tmp_path)
-    cluster = make_cluster()
-    new, other, old = cluster
-    old.source = released
-    cluster.begin()
-    purge(cluster)
-    assert [snapshots(node) for node in cluster] == [["point"], ["point"], [kind]]
-    with Load(cluster, "load/") as load:
-        load.more(50)
-        lead(cluster, new)
-        rejoin(cluster, old)
-        old_raftctl(cluster, released, "rejoin-node", str(other.node_id), "--yes", "--confirm", cluster.name)
-        assert (snapshots(old), snapshots(other)) == (["full"], ["point"])
-        lead(cluster, old)
-        rejoin(cluster, new)
-        assert snapshots(new) == ["full"]
-        load.more(50)
-    assert [missing(load, node) for node in cluster] == [[], [], []]
-    old_raftctl(cluster, released, "backup", "save", str(tmp_path / "old.raftbackup"), "--node", str(other.node_id))
-    assert_equal_contents(list(cluster))
-
-
-@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
-def test_a_node_goes_back_once_it_keeps_full_snapshots(cluster: Cluster, tmp_path, version):
-    purge(cluster)
-    node = cluster.followers()[0]
-    node.terminate()
-    node.source = released = source_of(RELEASED[version], tmp_path)
-    node.launch()
-    wait_until(lambda: not node.alive, "it refuses the point or the database")
-    assert ("snapshot format 2 is newer" if version == "0.2.0" else "it has format 2") in node.last_words()
-    node.source, node.extra = ROOT, "[storage]\nsnapshots_to_keep = 2\n"
-    cluster.write_config(node)
-    node.start()
-    node.terminate()
-    (node.data / "sm").rename(node.directory / "sm.away")
-    node.source = released
-    node.start()
-    assert node.status()["version"] == version
-    cluster.settled()
-    assert_equal_contents(list(cluster))
-    node.source = ROOT
-    with Load(cluster, "load/") as load:
-        restart(cluster, node, "")
-        wait_until(lambda: "converted to format 2" in node.log.read_text(), "its database is converted")
-        load.more(50)
-    assert missing(load, node) == []

@@ -1,4 +1,4 @@
-"""A token that is limited to prefixes, with raftctl and real nodes, also of version 0.6.0."""
+"""A token that is limited to prefixes, with raftctl and real nodes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 
 from tests.acceptance.cluster import Cluster
 from tests.acceptance.conftest import ClusterMaker
-from tests.acceptance.releases import RELEASED, source_of
 from tests.tokens import hash_token
 
 pytestmark = pytest.mark.full
@@ -58,29 +57,6 @@ def test_the_kv_commands_work_inside_the_prefixes_and_name_them_outside(make_clu
     for line in (*outside, f"import {mixed} --yes"):
         assert "shop/ or jobs/" in cluster.raftctl("kv", *line.split(), "-o", "json", code=12).error["message"]
     assert [cluster.leader().read(key) for key in ("bank/a", "jobs/b")] == [b"theirs", None]
-
-
-def test_nodes_of_0_6_refuse_every_key_but_take_a_write_that_a_newer_node_has_checked(
-    make_cluster: ClusterMaker, tmp_path: Path
-):
-    cluster = make_cluster()
-    for node in (cluster[1], cluster[2]):
-        node.source = source_of(RELEASED["0.6.0"], tmp_path)
-    begin(cluster)
-    cluster.raftctl("transfer-leader", "--to", "1", "--yes", "--token-file", str(root_token(cluster)))
-
-    def statuses(key: str) -> list[int]:
-        return [node.client.put(f"{node.url}/v1/kv/{key}?forward=proxy", headers=SHOP).status_code for node in cluster]
-
-    assert (statuses("shop/a"), statuses("bank/a")) == ([403, 403, 200], [403, 403, 403])
-    assert [node.client.get(f"{node.url}/v1/kv/shop/a", headers=SHOP).status_code for node in cluster] == [403, 403, 200]
-
-
-def root_token(cluster: Cluster) -> Path:
-    path = cluster.directory / "root"
-    path.write_text("root")
-    path.chmod(0o600)
-    return path
 
 
 def test_a_limited_token_renews_an_expiring_key_and_sees_it_go(make_cluster: ClusterMaker):

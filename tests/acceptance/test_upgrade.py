@@ -1,10 +1,7 @@
-"""A cluster of each released version is upgraded node by node under load; its tools and programs go
-on working.
-"""
+"""A cluster of the last release is upgraded node by node, and goes back. An older one is stopped as a whole."""
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 import sys
@@ -12,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from raft_engine import __version__
 from tests.acceptance.cluster import ROOT, Load, missing
 from tests.acceptance.contents import assert_equal_contents
-from tests.acceptance.releases import RELEASED, old_raftctl, source_of
-from tests.acceptance.tls_files import Files
+from tests.acceptance.releases import LAST_RELEASE, OLDER_RELEASES, RELEASED, old_raftctl, source_of
 
 pytestmark = pytest.mark.slow
-FIRST, *BETWEEN, LAST = RELEASED
+FIRST, *BETWEEN = OLDER_RELEASES
 
 PROGRAM = """
 import asyncio, sys
@@ -55,10 +52,20 @@ asyncio.run(main(*sys.argv[1:]))
 """The example of README 0.1.0, with a line that prints and one that ends it."""
 
 
-@pytest.fixture(params=[FIRST])
-def released(request, tmp_path) -> Path:
-    """The source of a released version."""
-    return source_of(RELEASED[request.param], tmp_path)
+@pytest.fixture
+def released(tmp_path) -> Path:
+    """The source of the last release."""
+    return source_of(RELEASED[LAST_RELEASE], tmp_path)
+
+
+def begin_with(cluster, source):
+    for node in cluster:
+        node.source = source
+    cluster.begin()
+
+
+def versions(cluster):
+    return {node.status()["version"] for node in cluster}
 
 
 def wait_until_caught_up(cluster, node):
@@ -67,68 +74,63 @@ def wait_until_caught_up(cluster, node):
     node.wait(lambda status: (status["applied"] or {"index": 0})["index"] >= upto, "it has caught up")
 
 
-@pytest.mark.parametrize(
-    "released",
-    [FIRST, *(pytest.param(version, marks=pytest.mark.full) for version in BETWEEN), LAST],
-    indirect=True,
-)
-def test_a_cluster_is_upgraded_node_by_node_and_loses_nothing(make_cluster, released: Path):
+def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_cluster, released: Path):
     cluster = make_cluster()
-    for node in cluster:
-        node.source = released
-    cluster.begin()
-    before = {node.status()["version"] for node in cluster}
+    begin_with(cluster, released)
     with Load(cluster, "load/") as load:
-        load.more(100)
-        old_raftctl(cluster, released, "snapshot", "--all")
-        for node in [*cluster.followers(), cluster.leader()]:
-            node.terminate()
-            load.more(50)
-            node.source = ROOT
-            node.start()
-            wait_until_caught_up(cluster, node)
-            load.more(50)
-            assert cluster.raftctl("nodes", "-o", "json").data
-            old_raftctl(cluster, released, "kv", "put", "by-an-old-tool", "value")
-    assert before.isdisjoint({node.status()["version"] for node in cluster})
+        load.more(50)
+        for source, version in ((ROOT, __version__), (released, LAST_RELEASE)):
+            cluster.raftctl("snapshot", "--all")
+            for node in [*cluster.followers(), cluster.leader()]:
+                node.terminate()
+                load.more(25)
+                node.source = source
+                node.start()
+                wait_until_caught_up(cluster, node)
+                load.more(25)
+                if len(versions(cluster)) > 1:
+                    cluster.raftctl("health", "--wait")
+            assert versions(cluster) == {version}
+            old_raftctl(cluster, released, "kv", "put", "by-an-old-tool", version)
+            old_raftctl(cluster, released, "verify", "digest")
     assert [missing(load, node) for node in cluster] == [[], [], []]
     assert_equal_contents(list(cluster))
-    assert json.loads(old_raftctl(cluster, released, "verify", "digest", "-o", "json"))["data"]
     cluster.raftctl("health", "--wait")
 
 
-def test_a_cluster_is_upgraded_and_moved_to_tls_and_loses_nothing(make_cluster, released: Path):
-    """The first upgraded nodes allow TLS beside old ones, which know nothing of it."""
+@pytest.mark.parametrize("version", [FIRST, *(pytest.param(version, marks=pytest.mark.full) for version in BETWEEN)])
+def test_an_older_cluster_is_stopped_and_started_with_all_its_data(make_cluster, tmp_path: Path, version):
+    older, backup = source_of(RELEASED[version], tmp_path), str(tmp_path / "before.raftbackup")
     cluster = make_cluster()
-    files = Files(cluster)
+    del cluster.raft["stall_timeout_ms"]  # releases before 0.5 refuse this setting
     for node in cluster:
-        node.source = released
-    cluster.begin()
-    with Load(cluster, "load/", tls=files.clients) as load:
+        cluster.write_config(node)
+    begin_with(cluster, older)
+    with Load(cluster, "load/") as load:
         load.more(50)
-        for node in [*cluster.followers(), cluster.leader()]:
-            node.terminate()
-            node.source = ROOT
-            files.write_one(node, files.old, files.old.file, "allow")
-            node.start()
-            wait_until_caught_up(cluster, node)
-            load.more(50)
-        files.until_linked(tls=True)
-        for node in cluster:
-            node.speak(files.clients)
-        leader = cluster.leader().status()
-        files.write(files.old, files.old.file)
-        files.hang_up(lambda status: status["tls"]["mode"] == "require", "requires TLS")
+        old_raftctl(cluster, older, "snapshot", "--all")
         load.more(50)
-        later = cluster.leader().status()
-    assert (leader["leader"], leader["term"]) == (later["leader"], later["term"])
+    old_raftctl(cluster, older, "verify", "digest")
+    if version != FIRST:
+        old_raftctl(cluster, older, "backup", "save", backup)
+        cluster.raftctl("backup", "verify", backup)
+
+    for node in cluster:
+        node.terminate()
+        node.source = ROOT
+    cluster.start()
+    cluster.raftctl("health", "--wait")
+    cluster.raftctl("verify", "digest")
+    cluster.put("after", b"the start")
+    assert versions(cluster) == {__version__}
     assert [missing(load, node) for node in cluster] == [[], [], []]
+    assert {key: int(cluster[1].get(key).headers["etag"].strip('"')) for key in load.revisions} == load.revisions
 
 
-def test_an_old_program_goes_on_with_its_data(make_cluster, released: Path, tmp_path: Path):
+def test_an_old_program_goes_on_with_its_data(make_cluster, tmp_path: Path):
     address = make_cluster(1)[1].raft_address
     totals = []
-    for source in (released, ROOT, ROOT):
+    for source in (source_of(RELEASED[FIRST], tmp_path), ROOT, ROOT):
         command = [sys.executable, "-c", PROGRAM, str(tmp_path / "counter"), address]
         done = subprocess.run(command, cwd=source, capture_output=True, text=True, timeout=120, check=False)
         assert done.returncode == 0, done.stderr
@@ -136,12 +138,9 @@ def test_an_old_program_goes_on_with_its_data(make_cluster, released: Path, tmp_
     assert totals == [["5"], ["10"], ["15"]]
 
 
-@pytest.mark.parametrize("released", [LAST], indirect=True)
 def test_the_main_commands_work_on_nodes_of_the_last_release(make_cluster, released: Path):
     cluster = make_cluster()
-    for node in cluster:
-        node.source = released
-    cluster.begin()
+    begin_with(cluster, released)
     leader, confirmed = cluster.leader(), ("--yes", "--confirm", cluster.name, "-o", "json")
     with Load(cluster, "load/") as load:
         load.more(50)

@@ -1,4 +1,4 @@
-"""Processes of earlier releases with a replicated class are upgraded one by one, and never disagree."""
+"""Processes with a replicated class are upgraded one by one from the last release, and together from older ones."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import sys
 import pytest
 
 from tests.acceptance.cluster import ROOT
-from tests.acceptance.releases import source_of
+from tests.acceptance.releases import LAST_RELEASE, OLDER_RELEASES, RELEASED, source_of
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.full
 PROGRAM = ROOT / "tests" / "recipes" / "golden" / "shop.py"
 SNAPSHOT = "raft.read(id) and raft.run(lambda raft: raft.trigger.snapshot(wait_s=60)).observed"
-PURGE = "raft.run(lambda raft: raft.trigger.purge_log(raft.metrics().snapshot.index, wait_s=60)).observed"
+VERSION = "__import__('raft_engine').__version__"
 
 
 class Shops:
@@ -75,39 +75,26 @@ def make_shops(tmp_path):
         process.communicate()
 
 
-def test_a_cluster_is_upgraded_node_by_node_under_load(make_shops, tmp_path):
-    old, shops = source_of("ef15685", tmp_path), make_shops("Shop", 3)
+@pytest.mark.parametrize("version", OLDER_RELEASES[1:])  # the first release had no replicated classes
+def test_an_older_cluster_is_stopped_and_started_with_all_its_data(make_shops, tmp_path, version):
+    older, shops = source_of(RELEASED[version], tmp_path), make_shops("Shop", 3)
     for node in (1, 2, 3):
-        shops.start(node, old)
-    assert "0.2.0" == shops.ask(1, "__import__('raft_engine').__version__")
-    for item in ("pears", "melons", "apples"):
+        shops.start(node, older)
+    assert version == shops.ask(1, VERSION)
+    for item in ("pears", "melons"):
         shops.ask(1, f"shop.order({item!r}, '1.50')")
-    assert shops.ask(2, SNAPSHOT)  # so node 2 will have its dicts sorted, and the others will not
-    shops.ask(3, "load.start()")
-    for node in (1, 2):
+    assert shops.ask(2, SNAPSHOT)  # with 0.2.0, node 2 will have its dicts sorted, and the others will not
+    shops.ask(1, "shop.order('apples', '2'), shop.counter('hits').add()")
+    for node in (1, 2, 3):
         shops.stop(node)
+
+    for node in (1, 2, 3):
         shops.start(node, ROOT)
-        shops.ask(node, f"shop.set('seen').add({node}), shop.set('seen').discard({node}), shop.order('new {node}', '2')")
-        shops.assert_equal_digests()
-    assert "NotYetSupported" == shops.ask(1, "shop.counter('hits').delete()")
-    sums = shops.ask(3, "ending.set() or load.join() or sums")
-    assert [*range(1, len(sums) + 1)] == sums
-
-    shops.stop(3)  # it returns with 0.2.0, and needs a snapshot of the new version
-    shops.ask(1, "shop.order('figs', '3')")
-    for node in (1, 2):
-        assert (True, True) == (shops.ask(node, SNAPSHOT), shops.ask(node, PURGE))
-    shops.start(3, old)
+    assert 2 == shops.ask(3, "shop.counter('hits').add()")
+    waiting = [shops.ask(node, "shop.look(lambda shop: [*shop.waiting])") for node in (1, 2, 3)]
+    assert [waiting[0]] * 3 == waiting
+    assert ["apples", "melons", "pears"] == sorted(waiting[0])
     shops.assert_equal_digests()
-    assert shops.ask(3, "raft.metrics().snapshot.index") > 0
-
-    shops.stop(3)
-    shops.start(3, ROOT)
-    shops.ask(3, "raft.run(lambda raft: raft.wait(60).metrics(lambda _: shop.raft_state.is_exact, 'version 3')).term")
-    assert "apples" == shops.ask(1, "shop.serve_oldest()")
-    shops.assert_equal_digests()
-    assert len(sums) == shops.ask(2, "shop.counter('hits').value()")
-    assert shops.ask(1, "shop.counter('hits').delete()")
 
 
 CLIENT = """
@@ -127,68 +114,31 @@ print(shop.set("tags").items())
 """
 
 
-def test_members_and_clients_of_0_3_0_work_with_those_of_this_release(make_shops, tmp_path):
-    old, shops = source_of("488896d", tmp_path), make_shops("Shop", 3)
+def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_shops, tmp_path):
+    released, shops = source_of(RELEASED[LAST_RELEASE], tmp_path), make_shops("Shop", 3)
 
     def let_clients_call(node):
-        for source in (old, ROOT):
+        for source in (released, ROOT):
             words = [sys.executable, "-c", CLIENT, f"http://127.0.0.1:{shops.ports[2 * node - 1]}", "pears"]
             environment = {**os.environ, "PYTHONPATH": str(source)}
             done = subprocess.run(words, cwd=PROGRAM.parent, env=environment, capture_output=True, text=True, check=False)
             assert (0, "{8}\n") == (done.returncode, done.stdout), done.stderr
 
-    def restart(node, source):
-        shops.stop(node)
-        shops.start(node, source)
-        shops.ask(node, "shop.counter('restarts').add()")
-
     for node in (1, 2, 3):
-        shops.start(node, old)
-    assert "0.3.0" == shops.ask(1, "__import__('raft_engine').__version__")
-    shops.ask(3, "load.start()")
-    let_clients_call(1)
-    assert shops.ask(2, SNAPSHOT)
-    for node in (1, 2):
-        restart(node, ROOT)
-    let_clients_call(1)
-    assert "NotYetSupported" == shops.ask(1, "shop.lock('nightly').revoke()")
-    assert shops.ask(2, SNAPSHOT)
-    shops.assert_equal_digests()
-    restart(2, old)  # until the last member is upgraded, there is a way back
-    shops.assert_equal_digests()
-    restart(2, ROOT)
-    sums = shops.ask(3, "ending.set() or load.join() or sums")
+        shops.start(node, released)
+    assert LAST_RELEASE == shops.ask(1, VERSION)
+    sums = []
+    for source in (ROOT, released):
+        for node, writer in ((1, 2), (2, 3), (3, 1)):
+            assert shops.ask(node, SNAPSHOT)
+            shops.ask(writer, "(load := Load(shop)).start()")
+            shops.stop(node)
+            shops.start(node, source)
+            let_clients_call(node)
+            sums += shops.ask(writer, "load.end()")
+        shops.assert_equal_digests()
     assert [*range(1, len(sums) + 1)] == sums
-
-    restart(3, ROOT)
-    assert shops.ask(1, "raft.run(lambda raft: raft.wait(60).metrics(lambda seen: seen.snapshot.index, 'a snapshot')).term")
-    let_clients_call(2)
-    assert (False, len(sums)) == shops.ask(1, "shop.lock('nightly').revoke(), shop.counter('hits').value()")
-    shops.assert_equal_digests()
-
-
-def test_members_of_0_4_0_work_with_those_of_this_release(make_shops, tmp_path):
-    old, shops = source_of("493996a", tmp_path), make_shops("Shop", 3)
-
-    def until_version(node, version):
-        is_reached = f"lambda _: shop.raft_versions.get(0) == {version}"
-        assert True is shops.ask(node, f"bool(raft.run(lambda raft: raft.wait(60).metrics({is_reached}, 'the version')))")
-
-    for node in (1, 2, 3):
-        shops.start(node, old)
-    until_version(1, 4)
-    steps = [(1, ROOT, 4), (2, ROOT, 4), (2, old, 4), (2, ROOT, 4), (3, ROOT, 5)]
-    for number, (node, source, version) in enumerate(steps):
-        assert shops.ask(node, SNAPSHOT)
-        shops.stop(node)
-        shops.start(node, source)
-        until_version(node, version)
-        shops.ask(node, f"shop.order('item {number}', '2')")
-    for node in (1, 2, 3):
-        assert [f"item {number}" for number in range(len(steps))] == shops.ask(
-            node, "shop.look(lambda shop: [*shop.waiting])"
-        )
-    shops.assert_equal_digests()
+    assert len(sums) == shops.ask(3, "shop.counter('hits').value()")
 
 
 DEEP = "__import__('json').loads('[' * 600 + ']' * 600)"
@@ -205,7 +155,7 @@ DEEP = "__import__('json').loads('[' * 600 + ']' * 600)"
 )
 def test_a_directory_that_stopped_the_earlier_version_opens(make_shops, tmp_path, class_name, calls, check):
     shops = make_shops(class_name, 1)
-    shops.start(1, source_of("ef15685", tmp_path))
+    shops.start(1, source_of(RELEASED["0.2.0"], tmp_path))
     for call in calls:
         shops.ask(1, call)
     shops.stop(1)

@@ -28,7 +28,7 @@ from raft_engine.recipes import Shared
 from raft_engine.sync import connect
 from tests.acceptance.cluster import CALM, DEADLINE_S, NO_AUTHORITIES, ROOT, Cluster, wait_until
 from tests.acceptance.peer_links import EncryptedLinks, Linked
-from tests.acceptance.releases import RELEASED, source_of
+from tests.acceptance.releases import LAST_RELEASE, RELEASED, source_of
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.full
@@ -233,7 +233,7 @@ def test_workers_share_a_counter_a_queue_and_a_lock_while_members_fail(linked):
     assert "equal on all 3 nodes" in cluster.raftctl("verify", "digest").stdout
 
 
-@pytest.mark.parametrize("linked", ["0.4.0"], indirect=True)
+@pytest.mark.parametrize("linked", [LAST_RELEASE], indirect=True)
 def test_a_lock_is_exclusive_among_versions_while_processes_pause_and_links_are_cut(linked):
     cluster, workers = linked.cluster, Workers(linked.cluster)
     clients = [(ROOT, 1), (ROOT, 2), (ROOT, 3), (cluster[1].source, 2)]

@@ -1,4 +1,4 @@
-"""Deploys the cluster: with the two commands of the README, or by hand, as the manual of 0.4.0 did."""
+"""Deploys the cluster: with the two commands of the README, or by hand."""
 
 from __future__ import annotations
 
@@ -32,7 +32,6 @@ sudo ln -s /var/lib/raft /etc/raft/data
 sudo sed -i 's|^data_dir *=.*|data_dir = "/var/lib/raft"|' /etc/raft/node.toml
 sudo systemctl enable --now raft-engine
 """
-"""The line with sed follows the upgrade notes: behind a link, a busy node of 0.4.0 exits within about a minute."""
 
 
 def documented() -> tuple[str, str]:

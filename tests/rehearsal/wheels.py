@@ -11,14 +11,13 @@ import zipfile
 from pathlib import Path
 from typing import Final
 
-from tests.acceptance.releases import RELEASED
+from tests.acceptance.releases import LAST_RELEASE, RELEASED
 from tests.rehearsal.programs import run
 from tests.rehearsal.sandbox import CONFINED, SCRATCH
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 WHEELS: Final = SCRATCH / "wheels"
 RELEASED_WHEELS: Final = SCRATCH / "released-wheels"
-LAST_RELEASE: Final = list(RELEASED)[-1]
 MISSING_MODULE: Final = "forgotten_dependency"
 PIP: Final = (*CONFINED, "env", f"TMPDIR={SCRATCH}", sys.executable, "-m", "pip", "--quiet", "--no-input")
 PLATFORMS: Final = ("linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, 37)))

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from raftctl.cli.app import whole_tree
-from tests.acceptance.releases import RELEASED
+from tests.acceptance.releases import LAST_RELEASE, RELEASED
 from tests.repo.tree import tracked
 from tests.samples import sections
 
@@ -75,8 +75,7 @@ def test_every_address_in_the_source_leads_somewhere():
 
 
 def test_the_way_back_names_the_commit_of_the_last_release():
-    *_, commit = RELEASED.values()
-    assert f"`git checkout {commit}`" in sections("upgrade.md")["The way back"]
+    assert f"`git checkout {RELEASED[LAST_RELEASE]}`" in sections("upgrade.md")["The way back"]
 
 
 def test_every_page_is_in_the_navigation():

@@ -86,22 +86,33 @@ class Fatal(Shared):
         raise PermissionError("it is taken")
 
 
-def keep_adding(shop, ending, sums):
-    while not ending.wait(0.02):
-        sums.append(shop.counter("hits").add())
+class Load(threading.Thread):
+    """Adds to a counter until `end`, which returns each sum."""
+
+    def __init__(self, shop):
+        super().__init__()
+        self.shop, self.ending, self.sums = shop, threading.Event(), []
+
+    def run(self):
+        while not self.ending.wait(0.02):
+            self.sums.append(self.shop.counter("hits").add())
+
+    def end(self):
+        self.ending.set()
+        self.join()
+        return self.sums
 
 
 def main(class_name, directory, node_id, *ports):
     pairs = enumerate(zip(ports[::2], ports[1::2], strict=True), start=1)
     members = {node: Member(f"127.0.0.1:{raft}", f"http://127.0.0.1:{management}") for node, (raft, management) in pairs}
-    shop, ending, sums = globals()[class_name](), threading.Event(), []
+    shop = globals()[class_name]()
     management = members[int(node_id)].management.removeprefix("http://")
     calm = Config(election_timeout_min_ms=1000, election_timeout_max_ms=2000)  # a busy machine must not depose a leader
     with open_raft(
         directory, node_id=int(node_id), members=members, state_machine=shop, management=management, config=calm
     ) as raft:
-        load = threading.Thread(target=keep_adding, args=(shop, ending, sums))
-        names = {"shop": shop, "raft": raft, "load": load, "ending": ending, "sums": sums}
+        names = {"shop": shop, "raft": raft, "Load": Load}
         for line in sys.stdin:
             try:
                 print(repr(eval(line, names)), flush=True)  # noqa: T201

@@ -5,13 +5,14 @@ from __future__ import annotations
 import shutil
 
 from raft_engine import __version__
+from tests.acceptance.releases import LAST_RELEASE
 from tests.rehearsal.checks import digests_are_equal, no_service_has_exited, no_write_is_missing
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.deployment import APPLY, install_raftctl
 from tests.rehearsal.events import offsite
 from tests.rehearsal.manual import shown
 from tests.rehearsal.programs import require
-from tests.rehearsal.wheels import LAST_RELEASE, RELEASED_WHEELS, WHEELS
+from tests.rehearsal.wheels import RELEASED_WHEELS, WHEELS
 
 
 def upgrade(cluster: Cluster) -> str:

@@ -22,13 +22,14 @@ from typing import Any, Final
 
 import msgspec
 
+from tests.acceptance.releases import LAST_RELEASE
 from tests.acceptance.releases import RELEASED as COMMITS
 from tests.rehearsal.hosts import Host
 from tests.rehearsal.image import IMAGE
 from tests.rehearsal.kubernetes.layers import TOOLS, changes, keep, named
 from tests.rehearsal.programs import run
 from tests.rehearsal.sandbox import SCRATCH
-from tests.rehearsal.wheels import DEBIAN_12, LAST_RELEASE, PIP, ROOT
+from tests.rehearsal.wheels import DEBIAN_12, PIP, ROOT
 
 NEW: Final = "raft-engine:new"
 """The image of this tree."""

@@ -6,12 +6,12 @@ import re
 from pathlib import Path
 
 from raft_engine import __version__
-from tests.acceptance.releases import RELEASED
+from tests.acceptance.releases import LAST_RELEASE, RELEASED
 from tests.rehearsal.kubernetes import images
 from tests.rehearsal.kubernetes.events import steps
 from tests.rehearsal.kubernetes.lab import GUIDE, MANIFESTS_GUIDE, RAFTCTL, Lab, shown
 from tests.rehearsal.programs import Failure, require, run, wait_until
-from tests.rehearsal.wheels import LAST_RELEASE, ROOT
+from tests.rehearsal.wheels import ROOT
 from tests.samples import commands
 
 

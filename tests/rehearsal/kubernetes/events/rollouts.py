@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from typing import Final
 
 from raft_engine import __version__
+from tests.acceptance.releases import LAST_RELEASE
 from tests.rehearsal.kubernetes import images
 from tests.rehearsal.kubernetes.events import steps
 from tests.rehearsal.kubernetes.lab import Lab
 from tests.rehearsal.programs import require, wait_until
-from tests.rehearsal.wheels import LAST_RELEASE
 
 TOO_MUCH_MEMORY: Final = "resources.requests.memory=900Ti"
 ONE_ZONE: Final = "antiAffinity=required,topologyKey=kubernetes.io/os"
