@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (1d0a149fcdbc). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (71b5ddd438ef). docs/kubernetes.md says how to use your copy.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: raft}
@@ -64,7 +64,7 @@ spec:
       labels:
         app: raft
       annotations:
-        raft-engine/template: 4805c97a9c1a514e
+        raft-engine/template: 570fab0420f5e0e0
     spec:
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
@@ -79,6 +79,8 @@ spec:
           type: RuntimeDefault
       affinity:
         podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: raft}, matchExpressions: [{key: raft-engine/may-share, operator: DoesNotExist}]}}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: raft}}}
@@ -109,7 +111,7 @@ spec:
                 [kv]
                 forward_writes = true
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-            - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}  # an image before 0.5.0 would refuse the flag
+            - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}
             - {name: RAFT_ENGINE_STAY_ON_FULL_DISK, value: "1"}
             - {name: RAFTCTL_STATE, value: /tmp/raftctl}  # for raftctl in this pod, whose root is read-only
           ports:

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (7ffd3c2aff54). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (3ee68f194008). docs/kubernetes.md says how to use your copy.
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -88,7 +88,7 @@ data:
         """The values that the template passes in the variable RELEASE.
   
         `name` begins the names of all objects, and `settings` is the end of node.toml. Only the guard gets `pod_template`,
-        the hash of the nodes' pod template.
+        the hash of the nodes' pod template, and `keeps_apart`, which says whether that template forbids sharing a machine.
         """
   
         name: str
@@ -104,6 +104,7 @@ data:
         cluster_domain: str
         extra_names: list[str]
         pod_template: str = ""
+        keeps_apart: bool = False
   
         @property
         def marker(self) -> str:

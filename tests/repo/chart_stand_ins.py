@@ -26,7 +26,7 @@ class StuckError(Exception):
 
 @dataclass(frozen=True)
 class Template:
-    """The pod template of the nodes. Without a `hash`, it is that of a chart before 0.7.0."""
+    """The pod template of the nodes. Without a `hash`, its pods lack the chart's annotation."""
 
     hash: str | None
     fails_on: frozenset[int] = frozenset()
@@ -44,6 +44,8 @@ class Platform:
     paused: bool = False
     managers: tuple[str, ...] = ("helm",)
     pods: dict[int, Template] = field(default_factory=dict)
+    machines: dict[int, str] = field(default_factory=dict)
+    """The machine of each pod that has been placed."""
     roles: dict[int, str] = field(default_factory=dict)
     down: set[int] = field(default_factory=set)
     """The pods that cannot start, whatever their template."""
@@ -94,6 +96,7 @@ class Platform:
         state = "running" if self.runs(node) or node in self.silent else "waiting"
         return {
             "metadata": {"annotations": {"raft-engine/template": self.pods[node].hash}} if self.pods[node].hash else {},
+            "spec": {"nodeName": self.machines[node]} if node in self.machines else {},
             "status": {
                 "conditions": [{"type": "Ready", "status": str(self.is_ready(node))}],
                 "containerStatuses": [{"name": "node", "state": {state: {}}}],

@@ -23,7 +23,7 @@ EVERYTHING = {
     "imagePullSecrets": ["registry"],
     "storage": {"size": "1.5Ti", "className": "fast"},
     "resources": {"limits": {"cpu": 2.5, "memory": "1Gi", "ephemeral-storage": 2**30}},
-    "antiAffinity": "required",
+    "antiAffinity": "preferred",
     "nodeSelector": {"example.com/pool": "data"},
     "tolerations": [{"key": "data", "operator": "Exists"}],
     "backup": {"enabled": True},

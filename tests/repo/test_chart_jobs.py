@@ -15,7 +15,7 @@ from tests.repo.chart_stand_ins import FILES, MARKER, SECRETS, KilledError, Plat
 from tests.service.served_classes import RENAMED, SHOP
 
 OLD, NEW, BAD = Template("old"), Template("new"), Template("bad", fails_on=frozenset(range(1, 10)))
-RELEASED = Template(None)
+UNMARKED = Template(None)
 THREE = dict.fromkeys((1, 2, 3), "voter")
 FIVE = dict.fromkeys((1, 2, 3, 4, 5), "voter")
 
@@ -57,6 +57,7 @@ def release(jobs):
         cluster_domain="cluster.local",
         extra_names=["kv.example.com"],
         pod_template=NEW.hash,
+        keeps_apart=True,
     )
 
 
@@ -193,12 +194,17 @@ def start(platform, pods, **state):
 
 
 BACK = {"pod_template": OLD.hash}
+SHARED = {"machines": {1: "a", 2: "b", 3: "a"}}
 CHANGES = {
     # the pods, the rest of the state, the values that differ from a new template, and the refusal
     "an upgrade": ([OLD] * 3, {}, {}, ""),
+    "a machine for each node": ([OLD] * 3, {"machines": {1: "a", 2: "b", 3: "c"}}, {}, ""),
+    "a shared machine": ([OLD] * 3, SHARED, {}, "raft-0 and raft-2 share the machine a"),
+    "a shared machine in a pause": ([OLD] * 3, SHARED, {"paused": True}, "--set antiAffinity=preferred"),
+    "a machine that may be shared": ([OLD] * 3, SHARED, {"keeps_apart": False}, ""),
+    "a machine shared with a surplus pod": ([OLD] * 4, {"roles": THREE, "machines": {1: "a", 4: "a"}}, {}, ""),
     "growth": ([OLD] * 3, {}, {"replicas": 5}, ""),
     "deleting the pods of no members": ([OLD] * 5, {"roles": THREE}, {}, ""),
-    "an upgrade from 0.6.0": ([RELEASED] * 3, {}, {}, ""),
     "a pause without a quorum": ([OLD] * 3, {"down": {1, 2}}, {"paused": True}, ""),
     "the end of a pause": ([NEW, OLD, OLD], {"template": NEW, "paused": True}, {}, ""),
     "the same pods without a quorum": ([OLD] * 3, {"down": {1, 2}}, BACK, ""),
@@ -207,14 +213,13 @@ CHANGES = {
     "a rollback when no pod was admitted": ([OLD, OLD, None], {"template": BAD}, BACK, ""),
     "a rollback of new values with more pods": ([OLD, OLD, OLD, BAD, BAD], {"roles": THREE}, BACK, ""),
     "a correction of a halted rollout": ([OLD, OLD, BAD], {}, {}, ""),
-    "a correction of an upgrade from 0.6.0": ([RELEASED, RELEASED, BAD], {}, {}, ""),
     "a repair of only the lowest pod": ([BAD, OLD, OLD], {}, BACK, ""),
     "a node that the leader has lost": ([OLD] * 3, {"silent": {3}, "link_to_silent": "unreachable"}, {}, ""),
     "a node of unknown state": ([OLD] * 3, {"silent": {3}}, {}, "not healthy"),
     "a lower pod that is down": ([OLD] * 3, {"down": {1}}, {}, "stop raft-2 while raft-0 is down"),
     "a second pod of five": ([OLD] * 5, {"down": {4}}, {"replicas": 5}, "stop raft-4 while raft-3 is down"),
     "a rollout that halted further down": ([OLD, NEW, NEW], {"down": {2}}, BACK, "stop raft-2 while raft-1 is down"),
-    "pods of 0.6.0 above one that is down": ([RELEASED] * 3, {"down": {1}}, BACK, "not healthy"),
+    "pods without a hash above one that is down": ([UNMARKED] * 3, {"down": {1}}, BACK, "not healthy"),
     "pods that were edited by hand": ([OLD] * 3, {"down": {1}, "managers": ("helm", "kubectl-set")}, BACK, "not healthy"),
     "a repair without a quorum": ([OLD, BAD, BAD], {}, BACK, "not healthy"),
     "a repair without a leader": ([OLD, OLD, BAD], {"has_leader": False}, BACK, "not healthy"),

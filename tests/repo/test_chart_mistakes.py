@@ -32,8 +32,8 @@ MISTAKES = {
     "wrong image": ({"image": "mistyped:1"}, ALL),
     "wrong setting": ({"settings": {"raft": {"heartbeat_interval_ms": 9000}}}, ALL),
     "no node starts": ({"resources": {"requests": {"memory": "512Gi"}}}, ALL),
-    "raft-2 is Pending": ({"antiAffinity": "required"}, frozenset({3})),
-    "raft-1 is Pending": ({"antiAffinity": "required"}, frozenset({2})),
+    "raft-2 is Pending": ({"topologyKey": "topology.kubernetes.io/zone"}, frozenset({3})),
+    "raft-1 is Pending": ({"topologyKey": "topology.kubernetes.io/zone"}, frozenset({2})),
 }
 SITUATIONS = ("first installation", "upgrade", "kept volumes", "after a recovery")
 # fmt: off

@@ -13,7 +13,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from tests.acceptance.releases import RELEASED
+from tests.acceptance.releases import LAST_RELEASE, RELEASED
 from tests.repo.chart_rendering import CHART, ROOT, by_name, helm_template, render
 from tests.samples import sections
 
@@ -127,10 +127,35 @@ def test_the_hash_of_the_pods_changes_with_every_value_that_restarts_them():
         {"image": "other"},
         {"podLabels": {"a": "b"}},
         {"podAnnotations": {"a": "b"}},
-        {"antiAffinity": "required"},
+        {"antiAffinity": "preferred"},
     ]
     nodes = [pods_of(render(values))["StatefulSet/raft"] for values in changes]
     assert len({pod["metadata"]["annotations"]["raft-engine/template"] for pod in nodes}) == len(changes)
+
+
+def repels(pod, other):
+    """Whether a required rule of one pod keeps the other pod off its machine."""
+    rules = pod["spec"]["affinity"]["podAntiAffinity"].get("requiredDuringSchedulingIgnoredDuringExecution", [])
+    labels = other["metadata"]["labels"]
+    return any(
+        selector["matchLabels"].items() <= labels.items()
+        and all(one["operator"] == "DoesNotExist" and one["key"] not in labels for one in selector["matchExpressions"])
+        for selector in (rule["labelSelector"] for rule in rules)
+    )
+
+
+def test_only_a_pod_with_the_value_preferred_shares_a_machine():
+    default, sharing = (pods_of(render(values))["StatefulSet/raft"] for values in ({}, {"antiAffinity": "preferred"}))
+    assert repels(default, default)
+    assert not repels(default, sharing)
+    assert not repels(sharing, default)
+
+
+@pytest.mark.parametrize(("values", "keeps_apart"), [({}, True), ({"antiAffinity": "preferred"}, False)])
+def test_the_guard_knows_whether_nodes_may_share_a_machine(values, keeps_apart):
+    (container,) = pods_of(render(values))["Job/raft-guard"]["spec"]["containers"]
+    (release,) = [one["value"] for one in container["env"] if one["name"] == "RELEASE"]
+    assert json.loads(release)["keeps_apart"] is keeps_apart
 
 
 def test_the_hooks_need_no_object_of_the_release():
@@ -188,37 +213,36 @@ def test_a_subchart_can_be_disabled(parent):
 
 @pytest.fixture
 def released(tmp_path):
-    """The chart of 0.6.0."""
-    done = subprocess.run(["git", "-C", ROOT, "archive", RELEASED["0.6.0"], "deploy/helm"], capture_output=True, check=False)
+    """The chart of the last release."""
+    done = subprocess.run(
+        ["git", "-C", ROOT, "archive", RELEASED[LAST_RELEASE], "deploy/helm"], capture_output=True, check=False
+    )
     if done.returncode != 0:
         pytest.skip("needs the history of the repository")
     subprocess.run(["tar", "-x", "-C", tmp_path], input=done.stdout, check=True)
     return tmp_path / "deploy/helm/raft"
 
 
-def test_the_defaults_of_0_6_0_stay(released):
+def test_the_released_defaults_stay_except_for_the_placement(released):
     old, new = (yaml.safe_load((chart / "values.yaml").read_text()) for chart in (released, CHART))
-    assert {key: new[key] for key in old} == old
+    assert {key for key in old if new[key] != old[key]} == {"antiAffinity"}
 
 
 @pytest.mark.parametrize("release", ["raft", "shop"])
-def test_the_names_and_fields_of_0_6_0_stay(released, release):
+def test_the_released_objects_stay_except_for_the_pods_of_nodes_and_jobs(released, release):
     old, new = (render(ALL_PODS, release, chart=chart) for chart in (released, CHART))
     assert pods_of(new).keys() == pods_of(old).keys()
-    nodes = new[f"StatefulSet/{release}"]
-    (container,) = nodes["spec"]["template"]["spec"]["containers"]
-    del nodes["metadata"]["annotations"], nodes["spec"]["template"]["metadata"]["annotations"]
-    del new[f"PersistentVolumeClaim/{release}-backups"]["metadata"]["annotations"]["argocd.argoproj.io/sync-options"]
-    container["env"] = [variable for variable in container["env"] if variable["name"] != "POD_IP"]
-    container["args"] = old[f"StatefulSet/{release}"]["spec"]["template"]["spec"]["containers"][0]["args"]
+    for objects in (old, new):
+        del objects[f"StatefulSet/{release}"]["spec"]["template"]
     of_jobs = re.compile(r"Job/|(ServiceAccount|Role|RoleBinding|ConfigMap)/.*-(guard|setup)")
     old, new = ({name: one for name, one in objects.items() if not of_jobs.match(name)} for objects in (old, new))
     assert new == old
 
 
 @pytest.mark.parametrize("options", [[], [OPENSHIFT]], ids=str)
-def test_reusing_the_values_of_0_6_0_gives_the_defaults(released, tmp_path, options):
+def test_reusing_the_released_values_gives_the_other_defaults(released, tmp_path, options):
     """With `--reuse-values`, Helm replaces the defaults of the new chart with those of the installed one."""
     chart = shutil.copytree(CHART, tmp_path / "raft")
     shutil.copy(released / "values.yaml", chart)
-    assert render(ALL_PODS, "raft", "--is-upgrade", *options, chart=chart) == render(ALL_PODS, "raft", *options)
+    values = ALL_PODS | {"antiAffinity": "required"}
+    assert render(values, "raft", "--is-upgrade", *options, chart=chart) == render(values, "raft", *options)

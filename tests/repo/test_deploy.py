@@ -261,3 +261,28 @@ def test_the_manifests_are_applied_again_only_to_a_healthy_cluster_and_with_its_
     *_, size, apply, _status = commands(sections("../deploy/kubernetes/README.md")["Upgrade without Helm"])
     assert "{.spec.replicas}" in size
     assert apply.endswith("raftctl health --wait && kubectl apply -f deploy/kubernetes")
+
+
+def test_a_restore_on_kubernetes_deletes_nothing_and_names_its_namespace():
+    guide = sections("kubernetes.md")
+    restoring, emptying = commands(guide["Restore a backup"]), commands(guide["Empty the volumes"])
+    assert [line for line in restoring if "delete" in line] == []
+    assert [line for line in (*restoring, *emptying) if "kubectl -n NAMESPACE " not in line] == []
+
+
+def test_no_recipe_deletes_volumes_by_a_label():
+    lines = commands((ROOT / "docs/kubernetes.md").read_text())
+    assert {line.partition("delete pvc ")[2][:10] for line in lines if "delete pvc" in line} == {"data-raft-"}
+
+
+def test_the_manifests_keep_nodes_apart_unless_the_guide_s_command_deletes_the_rule(tmp_path):
+    def rules():
+        objects = yaml.safe_load_all((tmp_path / "deploy/kubernetes/raft.yaml").read_text())
+        (nodes,) = [one for one in objects if one["kind"] == "StatefulSet"]
+        return {name.partition("During")[0] for name in nodes["spec"]["template"]["spec"]["affinity"]["podAntiAffinity"]}
+
+    shutil.copytree(ROOT / "deploy/kubernetes", tmp_path / "deploy/kubernetes")
+    assert rules() == {"required", "preferred"}
+    (line,) = commands(sections("../deploy/kubernetes/README.md")["Let nodes share a machine"])
+    subprocess.run(["sh", "-c", line], cwd=tmp_path, check=True)
+    assert rules() == {"preferred"}

@@ -29,8 +29,9 @@ settings:
   kv:
     forward_writes: true
 
-# Whether two nodes may share a machine (preferred) or not (required). The topology key can also name a zone.
-antiAffinity: preferred
+# With required, each node needs a machine of its own. The topology key can also name a zone.
+# With preferred, nodes may share a machine, whose failure can then take the quorum away. That suits a trial.
+antiAffinity: required
 topologyKey: kubernetes.io/hostname
 
 # These values apply to all pods, including those of the Jobs.

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (92b0b4538a21). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (656611a42561). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -24,13 +24,16 @@ RAFTCTL: Final = "kubectl exec deploy/raftctl -- raftctl"
 
 
 def shown(heading: str, words: Mapping[str, object] | None = None) -> list[str]:
-    """Return the commands in the code blocks of a section of the guide, with `words` in place of its examples."""
+    """Return the commands in the code blocks of a section of the guide, with `words` in place of its examples.
+
+    The placeholder for the namespace always becomes that of the lab.
+    """
     lines = commands((sections(GUIDE) | sections(MANIFESTS_GUIDE)).get(heading, ""))
     require(lines, f"{GUIDE} has no commands in a section {heading!r}")
     for example, real in (words or {}).items():
         require(any(example in line for line in lines), f"no command in {heading!r} of {GUIDE} contains {example!r}")
         lines = [line.replace(example, str(real)) for line in lines]
-    return lines
+    return [line.replace("-n NAMESPACE", f"-n {NAMESPACE}") for line in lines]
 
 
 class Lab:

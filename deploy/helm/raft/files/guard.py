@@ -7,6 +7,7 @@ hook before its first sync and before every later one.
 from __future__ import annotations
 
 import base64
+import itertools
 import sys
 from pathlib import Path
 from typing import Any, Final
@@ -52,6 +53,8 @@ def why_refused(release: Release, kubernetes: Kubernetes) -> str:
     if why := why_other_cluster(release, marker["data"]) if marker else why_other_certificates(release, kubernetes):
         return why
     rollout = observe(release, kubernetes)
+    if rollout and release.keeps_apart and (why := why_pods_must_move(rollout)):
+        return why
     if rollout and not rollout.stops_a_pod:
         return ""
     if rollout is None and (why := why_volumes_need_pods(release, kubernetes)):
@@ -110,6 +113,18 @@ def why_class_must_stay(release: Release, formed: dict[str, str]) -> str:
     if name and wanted:
         reason += f' If the class was only renamed or extended, set backup_kind = "{formed["class-id"]}" in it.'
     return f"{reason} Another state machine needs another release."
+
+
+def why_pods_must_move(rollout: Rollout) -> str:
+    """A local volume ties a pod to its machine. If another node runs there, the pod could not start again."""
+    for lower, higher in itertools.combinations(rollout.pods, 2):
+        if lower.machine and lower.machine == higher.machine:
+            return (
+                f"{lower.name} and {higher.name} share the machine {lower.machine}, which antiAffinity=required forbids. "
+                f'Move {higher.name} to a machine without a node: see "Move a node to another machine" in docs/kubernetes.md. '
+                "Or accept that one machine's failure can take the quorum away, and add --set antiAffinity=preferred."
+            )
+    return ""
 
 
 def why_volumes_need_pods(release: Release, kubernetes: Kubernetes) -> str:

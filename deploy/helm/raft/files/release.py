@@ -25,7 +25,7 @@ class Release:
     """The values that the template passes in the variable RELEASE.
 
     `name` begins the names of all objects, and `settings` is the end of node.toml. Only the guard gets `pod_template`,
-    the hash of the nodes' pod template.
+    the hash of the nodes' pod template, and `keeps_apart`, which says whether that template forbids sharing a machine.
     """
 
     name: str
@@ -41,6 +41,7 @@ class Release:
     cluster_domain: str
     extra_names: list[str]
     pod_template: str = ""
+    keeps_apart: bool = False
 
     @property
     def marker(self) -> str:

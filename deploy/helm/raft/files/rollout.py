@@ -13,7 +13,7 @@ from typing import Any, Final
 from release import Kubernetes, Release
 
 TEMPLATE: Final = "raft-engine/template"
-"""The annotation with the hash of a pod's template. Pods of a chart before 0.7.0 lack it."""
+"""The annotation with the hash of a pod's template."""
 POLL_S: Final = 2
 POLLS_MAX: Final = 30
 HALTED_POLLS: Final = 15
@@ -22,13 +22,17 @@ HALTED_POLLS: Final = 15
 
 @dataclass(frozen=True)
 class Pod:
-    """The pod of a node. It `is_outdated` if the release would replace it. A missing pod is not running."""
+    """The pod of a node. It `is_outdated` if the release would replace it. A missing pod is not running.
+
+    `machine` is empty until Kubernetes has placed the pod.
+    """
 
     node_id: int
     name: str
     is_ready: bool
     is_running: bool
     is_outdated: bool
+    machine: str = ""
 
 
 @dataclass(frozen=True)
@@ -67,7 +71,8 @@ def observe(release: Release, kubernetes: Kubernetes) -> Rollout | None:
             pods.append(Pod(node_id, name, is_ready=False, is_running=False, is_outdated=False))
             continue
         differs = is_edited or pod["metadata"].get("annotations", {}).get(TEMPLATE) != release.pod_template
-        pods.append(Pod(node_id, name, _is_ready(pod), _is_running(pod), is_outdated=differs and not release.paused))
+        is_outdated = differs and not release.paused
+        pods.append(Pod(node_id, name, _is_ready(pod), _is_running(pod), is_outdated, pod["spec"].get("nodeName", "")))
     return Rollout(pods[: release.replicas], pods[release.replicas :], is_under_way=_is_under_way(stateful_set))
 
 

@@ -54,11 +54,11 @@
 {{- toYaml $merged }}
 {{- end }}
 
-{{/* The metadata of a pod with the label `app`. The pod of a Job has `job`, and `annotations` are the chart's own. */}}
+{{/* The metadata of a pod with the label `app`. The pod of a Job has `job`, and `labels` and `annotations` are the chart's own. */}}
 {{- define "raft.podMetadata" -}}
 {{- $values := .top.Values }}
 {{- $ofJob := ternary dict $values (empty .job) }}
-{{- $labels := list $values.podLabels $ofJob.jobLabels (dict "app" .app) }}
+{{- $labels := list $values.podLabels $ofJob.jobLabels .labels (dict "app" .app) }}
 {{- $annotations := list $values.podAnnotations $ofJob.jobAnnotations .annotations -}}
 metadata:
   labels:

@@ -63,6 +63,7 @@ spec:
 {{- $_ := set $release "helm_release" .top.Release.Name }}
 {{- with .podTemplate }}
 {{- $_ := set $release "pod_template" . }}
+{{- $_ := set $release "keeps_apart" (eq $.top.Values.antiAffinity "required") }}
 {{- end }}
 {{- $_ := set $release "node_secret" (include "raft.nodeSecret" .top) }}
 {{- $_ := set $release "cluster" (include "raft.cluster" .top) }}

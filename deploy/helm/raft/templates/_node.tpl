@@ -12,15 +12,15 @@ automountServiceAccountToken: false
 {{ include "raft.pod" . }}
 affinity:
   podAntiAffinity:
-    {{- $apart := printf "{topologyKey: %s, labelSelector: {matchLabels: {app: %s}}}" .Values.topologyKey $name }}
     {{- if eq .Values.antiAffinity "required" }}
+    {{- /* This rule also keeps later pods away. Without the exception, a change to `preferred` could place no pod. */}}
+    {{- $unlessSharing := "matchExpressions: [{key: raft-engine/may-share, operator: DoesNotExist}]" }}
     requiredDuringSchedulingIgnoredDuringExecution:
-      - {{ $apart }}
-    {{- else }}
+      - {topologyKey: {{ .Values.topologyKey }}, labelSelector: {matchLabels: {app: {{ $name }}}, {{ $unlessSharing }}}}
+    {{- end }}
     preferredDuringSchedulingIgnoredDuringExecution:
       - weight: 100
-        podAffinityTerm: {{ $apart }}
-    {{- end }}
+        podAffinityTerm: {topologyKey: {{ .Values.topologyKey }}, labelSelector: {matchLabels: {app: {{ $name }}}}}
 containers:
   - name: node
     {{- include "raft.container" . | nindent 4 }}
@@ -40,7 +40,7 @@ containers:
         value: |
           {{- include "raft.settings" . | trim | nindent 10 }}
       - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-      - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}  # an image before 0.5.0 would refuse the flag
+      - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}
       - {name: RAFT_ENGINE_STAY_ON_FULL_DISK, value: "1"}
       - {name: RAFTCTL_STATE, value: /tmp/raftctl}  # for raftctl in this pod, whose root is read-only
     ports:

@@ -61,7 +61,8 @@ spec:
   selector: {matchLabels: {app: {{ $name }}}}
   template:
     {{- $hash := dict "raft-engine/template" (include "raft.nodeHash" .) }}
-    {{- include "raft.podMetadata" (dict "top" . "app" $name "annotations" $hash) | nindent 4 }}
+    {{- $sharing := ternary dict (dict "raft-engine/may-share" "true") (eq .Values.antiAffinity "required") }}
+    {{- include "raft.podMetadata" (dict "top" . "app" $name "labels" $sharing "annotations" $hash) | nindent 4 }}
     spec:
       {{- include "raft.nodePod" . | nindent 6 }}
   volumeClaimTemplates:

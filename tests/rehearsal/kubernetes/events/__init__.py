@@ -34,6 +34,7 @@ EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
     "reinstall": installations.reinstall,
     "lost-majority": disasters.lost_majority,
     "shrink": values.shrink,
+    "shared-worker": machines.shared_worker,
     "rollbacks-helm-4": partial(rollouts.rollbacks, helm="helm", automatically="--rollback-on-failure"),
     "upgrade": rollouts.upgrade,
     "paused-repair": rollouts.paused_repair,
@@ -48,7 +49,7 @@ EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
     "last-chart": rollouts.last_chart,
     "helm-template": manifests.helm_template,
     "manifests": manifests.set_up,
-    "released-set-up": manifests.released_set_up,
+    "manifests-again": manifests.apply_again,
     "last-release": manifests.last_release,
 }
 WITHOUT_KEYS: Final = {"platform"}

@@ -36,14 +36,11 @@ def restore(lab: Lab) -> str:
     with lab.writer.resting():
         lab.follow("Back up")
         newest = max(lab.operator.home.glob("orders-*Z.raftbackup")).name
-        copy, *emptying, waiting, restoring = shown("Restore a backup", {"orders.raftbackup": newest})
-        for line in emptying:
-            lab.operator.type(line)
+        lab.follow("Empty the volumes")
         lab.follow("Uninstall")
         lab.operator.type(steps.installation("backup.enabled=true").replace(" --wait", ""))
         steps.require_no_cluster(lab)
-        for line in (copy, waiting, restoring):
-            lab.operator.type(line)
+        lab.follow("Restore a backup", {"orders.raftbackup": newest})
     new_id, new_secrets = steps.identity(lab)
     require(new_id != old_id and new_secrets == secrets, "the restore has not made a new cluster with the old secrets")
     lab.operator.type(f"kubectl exec deploy/raft-backups -- raftctl backup verify /backups/{name}")

@@ -52,7 +52,7 @@ def reinstall(lab: Lab) -> str:
         wait_until(lambda: not steps.pods(lab), "the pods are gone", pause_s=1)
         steps.require_refusal(lab, steps.installation(), "--set replicas=5")
         lab.follow("Uninstall")
-        steps.require_refusal(lab, steps.installation("replicas=5,cluster=other"), "cannot be renamed")
+        steps.require_refusal(lab, steps.installation(f"replicas=5,cluster=other,{steps.SHARING}"), "cannot be renamed")
         lab.operator.type(f"{steps.UPGRADE} --set cluster=orders --wait")
     steps.wait_for_setup(lab)
     require(steps.identity(lab) == before, "the cluster or a secret was replaced")

@@ -9,8 +9,8 @@ from raft_engine import __version__
 from tests.acceptance.releases import LAST_RELEASE, RELEASED
 from tests.rehearsal.kubernetes import images
 from tests.rehearsal.kubernetes.events import steps
-from tests.rehearsal.kubernetes.lab import GUIDE, MANIFESTS_GUIDE, RAFTCTL, Lab, shown
-from tests.rehearsal.programs import Failure, require, run, wait_until
+from tests.rehearsal.kubernetes.lab import MANIFESTS_GUIDE, RAFTCTL, Lab, shown
+from tests.rehearsal.programs import require, run
 from tests.rehearsal.wheels import ROOT
 from tests.samples import commands
 
@@ -48,13 +48,11 @@ def set_up(lab: Lab) -> str:
     return "three nodes formed a cluster"
 
 
-def released_set_up(lab: Lab) -> str:
-    """A script of version 0.5.0 forms a cluster from these manifests, and no later apply forms a second one."""
+def apply_again(lab: Lab) -> str:
+    """Once the manifests have formed a cluster, no later apply forms a second one."""
     lab.reset()
     _add_timers(lab.operator.home / "deploy")
-    lab.operator.type(f"sed -i 's|image: .*|image: {images.NEW}|' deploy/kubernetes/{{raft,raftctl}}.yaml")
-    for line in _released_commands("0.5.0", "Set up"):
-        lab.operator.type(line)
+    lab.follow("Set up without Helm", steps.FIRST_IMAGE)
     _wait_for_the_job(lab)
     lab.operator.type("kubectl delete -f deploy/kubernetes/raft.yaml --cascade=foreground && kubectl delete pvc -l app=raft")
     lab.operator.type("kubectl apply -f deploy/kubernetes")
@@ -62,17 +60,15 @@ def released_set_up(lab: Lab) -> str:
     steps.require_no_cluster(lab)
     lab.operator.type(f"until {RAFTCTL} init --yes; do sleep 5; done; kubectl rollout status statefulset/raft")
     lab.writer.start(*(f"raft-{pod}.raft" for pod in range(3)), ca="certs/ca.crt", token="ann.token")
-    _add_names_of_the_service(lab)
-    return "the commands of 0.5.0 formed a cluster, and empty volumes formed none"
+    return "empty volumes formed no second cluster"
 
 
-def _released_commands(version: str, heading: str) -> list[str]:
-    """Return the commands of a section, from whichever of the two guides has them in that release."""
-    for page in (GUIDE, MANIFESTS_GUIDE):
-        guide = run("git", "-C", ROOT / "docs", "show", f"{RELEASED[version]}:./{page}")
-        if lines := commands(guide.partition(f"\n## {heading}\n")[2].partition("\n##")[0]):
-            return lines
-    raise Failure(f"the guides of {version} have no commands in a section {heading!r}")
+def _released_commands(heading: str) -> list[str]:
+    """Return the commands of a section, as the last release has them."""
+    guide = run("git", "-C", ROOT / "docs", "show", f"{RELEASED[LAST_RELEASE]}:./{MANIFESTS_GUIDE}")
+    lines = commands(guide.partition(f"\n## {heading}\n")[2].partition("\n##")[0])
+    require(lines, f"the guide of {LAST_RELEASE} has no commands in a section {heading!r}")
+    return lines
 
 
 def _wait_for_the_job(lab: Lab) -> None:
@@ -83,7 +79,9 @@ def last_release(lab: Lab) -> str:
     _set_up_last_release(lab)
     old_id = steps.statuses(lab)[1]["cluster_id"]
     _add_timers(lab.operator.home / "deploy")
-    *applying, rollout = shown("Upgrade without Helm", steps.NEXT_IMAGE)
+    check, *applying, rollout = shown("Upgrade without Helm", steps.NEXT_IMAGE)
+    require(lab.operator.type(check).strip() in lab.workers, "the check does not name the worker with two nodes")
+    lab.follow("Let nodes share a machine")
     for line in applying:
         lab.operator.type(line)
     lab.operator.type(rollout)
@@ -100,7 +98,7 @@ def _set_up_last_release(lab: Lab) -> None:
     _add_timers(lab.operator.home / "released/deploy")
     lab.install_raftctl(images.kept(images.RELEASED))
     try:
-        for line in _released_commands(LAST_RELEASE, "Set up without Helm"):
+        for line in _released_commands("Set up without Helm"):
             of_release = line.replace("deploy/", "released/deploy/").replace(steps.IMAGE_OF_GUIDE, images.RELEASED)
             lab.operator.type(of_release.replace("3=", "4=raft-3.raft 3="))
     finally:
@@ -109,18 +107,6 @@ def _set_up_last_release(lab: Lab) -> None:
     for line in shown("Add nodes", {"raft-{3,4}": "raft-3"})[1:]:
         lab.operator.type(line)
     lab.writer.start(*(f"raft-{pod}.raft" for pod in range(4)), ca="certs/ca.crt", token="ann.token")
-
-
-def _add_names_of_the_service(lab: Lab) -> None:
-    (issue,) = [line for line in shown("Set up without Helm") if line.startswith("raftctl cert node")]
-    lab.operator.type(f"{issue} --renew")
-    lab.operator.type(shown("Change certificates and tokens")[-1])
-
-    def have_the_name() -> bool:
-        return ["raft-client" in one["tls"]["certificate"]["names"] for one in steps.statuses(lab).values()] == [True] * 3
-
-    wait_until(have_the_name, "all nodes have the new certificates", pause_s=5)
-    lab.operator.type(f"{RAFTCTL} -e https://raft-client:9101 kv put greeting hello")
 
 
 def _add_timers(deploy: Path) -> None:

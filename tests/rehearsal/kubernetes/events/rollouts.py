@@ -14,8 +14,8 @@ from tests.rehearsal.kubernetes.lab import Lab
 from tests.rehearsal.programs import require, wait_until
 
 TOO_MUCH_MEMORY: Final = "resources.requests.memory=900Ti"
-ONE_ZONE: Final = "antiAffinity=required,topologyKey=kubernetes.io/os"
-"""All workers have the same value of this label, so a second pod fits nowhere. The rule adds a field to the template."""
+ONE_ZONE: Final = "topologyKey=kubernetes.io/os,resources.limits.memory=1Gi"
+"""All workers have the same value of this label, so a second pod fits nowhere. The limit adds a field to the template."""
 
 
 def upgrade(lab: Lab) -> str:

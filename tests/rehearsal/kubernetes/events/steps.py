@@ -17,6 +17,8 @@ NEXT_IMAGE: Final = {"registry.example.com/raft-engine:NEW": "raft-engine:next"}
 TIMERS: Final = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000}
 """All hosts share a few processors. With the default timers, the start of a pod can cause an election."""
 SET_TIMERS: Final = "--set " + ",".join(f"settings.raft.{key}={value}" for key, value in TIMERS.items())
+SHARING: Final = "antiAffinity=preferred"
+"""The lab has three workers, so a larger cluster needs this value."""
 UPGRADE: Final = "helm upgrade raft deploy/helm/raft --reset-then-reuse-values"
 
 

@@ -9,11 +9,12 @@ from tests.rehearsal.programs import require, wait_until
 
 
 def grow(lab: Lab) -> str:
-    before = steps.pods(lab)
+    lab.operator.type(f"{steps.UPGRADE} --set {steps.SHARING} --wait")
+    before, revision = steps.pods(lab), steps.deployed_revision(lab)
     lab.follow("Add nodes")
     require(steps.voters(lab) == [1, 2, 3, 4, 5], "the cluster has not grown")
     steps.require_refusal(lab, f"{steps.UPGRADE} --set replicas=3", "raftctl member remove 4 5")
-    steps.require_refusal(lab, "helm rollback raft 1", "raftctl member remove 4 5")
+    steps.require_refusal(lab, f"helm rollback raft {revision}", "raftctl member remove 4 5")
     lab.follow("After a refused rollback")
     require(before.items() <= steps.pods(lab).items(), "a pod was restarted")
     return "five voters; the guard kept the pods of members"
