@@ -21,7 +21,7 @@ from raft_engine.commands.messages import say
 from raft_engine.commands.open_files import allow_open_files
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
-from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
+from raft_engine.commands.service_manager import READY, STOPPING, extend_start, feed_watchdog, notify, sandbox_hint
 from raft_engine.common.system.signals import defer_hangup, had_hangup
 from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed, WrongDirectory
 from raft_engine.lifecycle.retries import STAY_HINT, is_disk_full, may_pass, stays_on_full_disk
@@ -233,6 +233,7 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, ending.set)
     defer_hangup()
+    starting = asyncio.create_task(extend_start())
     node = await Node.open(
         config,
         host,
@@ -243,6 +244,7 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
         stays_on_damage=options.stay_on_damage,
         stays_on_full_disk=stays_on_full_disk(),
     )
+    starting.cancel()
     loop.add_signal_handler(signal.SIGHUP, node.read_security)
     if had_hangup():  # the files may have changed after they were read
         node.read_security()

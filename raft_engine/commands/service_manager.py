@@ -1,4 +1,4 @@
-"""Messages to systemd: the node is ready, it is alive, it ends. Without systemd nothing happens.
+"""Messages to systemd: the node still starts, it is ready, it is alive, it ends. Without systemd nothing happens.
 
 Source: sd_notify(3), sd_watchdog_enabled(3).
 """
@@ -12,9 +12,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
+from raft_engine.common.system.pacer import is_reading
+
 READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"
 _ALIVE: Final = "WATCHDOG=1"
+_MORE_TIME: Final = f"EXTEND_TIMEOUT_USEC={600 * 10**6}"
+"""Lets the start last at least ten more minutes, which is the whole limit of the shipped unit."""
+PROGRESS_LOOK_S = 5.0
 
 
 def notify(environment: Mapping[str, str], *messages: str) -> None:
@@ -48,6 +53,18 @@ def watchdog_s(environment: Mapping[str, str], pid: int) -> float | None:
     if not (limit.isascii() and limit.isdecimal()) or int(limit) == 0:
         return None
     return int(limit) / 1e6
+
+
+async def extend_start() -> None:
+    """Put off the time limit of the start while the node works through its whole state, until cancelled.
+
+    The conversion of a database takes as long as the data needs, and a start that is killed would only begin it again.
+    A start that hangs gets no further time.
+    """
+    while True:
+        await asyncio.sleep(PROGRESS_LOOK_S)
+        if is_reading():
+            notify(os.environ, _MORE_TIME)
 
 
 async def feed_watchdog() -> None:

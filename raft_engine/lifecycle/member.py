@@ -111,6 +111,7 @@ class Member:
     Attributes:
         on_failure: Called when the engine has failed and the next start is possible.
         make_state_machine: Called each time the engine starts.
+        makes_in_thread: Whether that call is made in a thread, because it may take long.
         forwarded: Carries out writes that other nodes forward. With None, such writes are refused.
         started: Called with each engine that has started.
         status: Returns the status of this node for other members. With None, requests for the
@@ -126,6 +127,7 @@ class Member:
     listen_raft: str
     address: NodeAddress
     make_state_machine: Callable[[], StateMachine]
+    makes_in_thread: bool = False
     release_state_machine: Callable[[], None] = lambda: None
     check_closed_state: Callable[[], None] = lambda: None
     on_failure: Callable[[], None] = lambda: None
@@ -591,7 +593,7 @@ class Member:
                 self.me,
                 log=self.data_dir.log,
                 snapshots=self.data_dir.snapshots,
-                state_machine=self.make_state_machine(),
+                state_machine=await self._open_state_machine(),
                 transport=transport,
                 excluded=self._copy.excluded,
                 names=lambda: ClusterNames(self.identity.cluster, self.identity.cluster_id),
@@ -607,6 +609,15 @@ class Member:
         self._end_retries()
         self.started(raft)
         self._start_tasks(raft, moved)
+
+    async def _open_state_machine(self) -> StateMachine:
+        if not self.makes_in_thread:
+            return self.make_state_machine()
+        opening = asyncio.ensure_future(in_thread(self.make_state_machine))
+        try:
+            return await asyncio.shield(opening)
+        finally:
+            await asyncio.wait([opening])  # a cancelled start must not close the stores under the thread
 
     async def _name_boot_once(self) -> None:
         if not self._is_boot_named:

@@ -105,7 +105,7 @@ class Host(ABC):
     def open_state_machine(self) -> StateMachine:
         """Return the state machine for an engine that is about to start, and set the node's `store`.
 
-        The state machine's kind must pass `node.member.kind.admit` first.
+        The state machine's kind must pass `node.member.kind.admit` first. With `has_store`, the call is made in a thread.
         """
 
     def check_closed_state(self) -> None:  # noqa: B027 (optional)
@@ -213,6 +213,7 @@ class Node:
             listen_raft=config.listen_raft,
             address=config.advertise,
             make_state_machine=host.open_state_machine,
+            makes_in_thread=host.has_store,  # the key-value store may have to convert or check its whole database
             release_state_machine=lambda: self.store.close(),  # noqa: PLW0108 (each engine has its own store)
             check_closed_state=host.check_closed_state,
             started=self._engine_started,

@@ -11,6 +11,7 @@ import tempfile
 
 import pytest
 
+from raft_engine.commands import service_manager
 from raft_engine.commands.service_manager import notify, watchdog_s
 from tests.server.node_files import Files
 
@@ -36,6 +37,17 @@ def test_a_node_says_that_it_is_ready_alive_and_ends(tmp_path, manager):
             pass
         assert message == b"STOPPING=1"
         assert node.wait(60) == 0
+
+
+async def test_a_start_gets_more_time_only_while_it_makes_progress(manager, monkeypatch):
+    progress = [False, True, False, True]
+    monkeypatch.setenv("NOTIFY_SOCKET", manager.getsockname())
+    monkeypatch.setattr(service_manager, "PROGRESS_LOOK_S", 0)
+    monkeypatch.setattr(service_manager, "is_reading", progress.pop)
+    with pytest.raises(IndexError):
+        await service_manager.extend_start()
+    notify(os.environ, "READY=1")
+    assert [manager.recv(4096) for _ in range(3)] == [b"EXTEND_TIMEOUT_USEC=600000000"] * 2 + [b"READY=1"]
 
 
 @pytest.mark.parametrize("address", ["", "relative", "/no/such/socket", "@no-such-name"])

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 
 import pytest
 
 from raft_engine.errors import StorageFailed
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.sqlite.database import Database
+from raft_engine.kv.sqlite.database import Database, Pinned
+from raft_engine.server.scrub import Scrub
+from raft_engine.storage.directory.state_note import read_note
 from raft_engine.types.damage import Fitness
-from tests.kv.database_files import flip
+from tests.kv.database_files import execute, flip, without_checksums
 from tests.loopback import copy_running
 from tests.polling import until
 from tests.server.node_cluster import Cluster
@@ -275,3 +278,20 @@ async def test_proven_damage_outlasts_the_restart_of_a_halted_node_until_a_scrub
     await cluster.compare()
     await until(lambda: not cluster.alarms(bad))
     assert (await cluster.ask("GET", bad, "/v1/kv/a")).content == b"new"
+
+
+async def test_damage_that_the_conversion_finds_is_noted_while_the_event_loop_runs(started, monkeypatch):
+    with without_checksums():
+        cluster = await started()
+        bad = cluster.follower()
+        await cluster.settle()
+        await cluster.stop(bad)
+    database = cluster.database(bad)
+    execute(database, "UPDATE items SET revision = 99 WHERE key = ?", b"a")
+    threads = []
+    monkeypatch.setattr(Pinned, "check_structure", lambda _view: threads.append(threading.current_thread()))
+    monkeypatch.setattr(Scrub, "_can_begin", lambda _scrub: False)
+    await cluster.start(bad)
+    assert {"state_damaged", "state_unchecked"} <= set(cluster.alarms(bad))
+    assert "is altered" in read_note(database.parent).reason
+    assert threads[0] is not threading.current_thread()

@@ -7,7 +7,7 @@ after a crash, so it needs neither a journal nor syncs.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -25,20 +25,19 @@ from raft_engine.kv.sqlite.tables import (
     insert,
     new_format,
     size_of,
-    write_items,
     write_meta,
     write_remembered,
 )
 from raft_engine.kv.stream import KeyBlock, decode_blocks
-from raft_engine.kv.views import Item, Remembered
+from raft_engine.kv.views import Remembered
 from raft_engine.storage.files import FILE_MODE, Files, open_file
 from raft_engine.types.log_id import LogId
 
 _ROWS_PER_INSERT: Final = 200
 
 
-def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> None:
-    """Build a database from a snapshot. The file is durable, but not yet renamed.
+def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> int:
+    """Build a database from a snapshot, and return the size of its keys and values. The file is durable, but not yet renamed.
 
     Raises:
         Damaged: The stored data is corrupt.
@@ -61,6 +60,7 @@ def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, file
             files.fsync(descriptor)
     except ERRORS as error:
         raise_translated(error, "restoring the state machine", path)
+    return builder.data_bytes
 
 
 class Builder:
@@ -70,14 +70,11 @@ class Builder:
     Attributes:
         key_count: The number of keys so far.
         data_bytes: The size of keys and values so far.
-        window_from: Idempotency keys are numbered, and only the newest are kept. This is the number of the
-            oldest. Set it before `add_remembered`, unless it is 0.
     """
 
     def __init__(self, path: Path) -> None:
         self.key_count = 0
         self.data_bytes = 0
-        self.window_from = 0
         self._remembered_count = 0
         descriptor = os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE)
         os.close(descriptor)
@@ -104,15 +101,9 @@ class Builder:
     def has(self, key: bytes) -> bool:
         return size_of(self._connection, [key])[0] > 0
 
-    def change(self, changes: Mapping[bytes, Item | None]) -> None:
-        """Apply changes to keys that may already exist. An item of None deletes the key."""
-        added_keys, added_bytes = write_items(self._connection, changes)
-        self.key_count += added_keys
-        self.data_bytes += added_bytes
-
     def add_remembered(self, rows: Sequence[Remembered]) -> None:
-        first = self.window_from + self._remembered_count
-        write_remembered(self._connection, [Numbered(number, known) for number, known in enumerate(rows, first)])
+        numbered = [Numbered(number, known) for number, known in enumerate(rows, self._remembered_count)]
+        write_remembered(self._connection, numbered)
         self._remembered_count += len(rows)
 
     def finish(self, applied: LogId) -> None:
@@ -120,8 +111,7 @@ class Builder:
             applied=applied,
             key_count=self.key_count,
             data_bytes=self.data_bytes,
-            window_from=self.window_from,
-            window_to=self.window_from + self._remembered_count,
+            window_to=self._remembered_count,
             format=new_format(),
         )
         write_meta(self._connection, meta)

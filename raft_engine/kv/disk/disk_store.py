@@ -48,7 +48,7 @@ from raft_engine.kv.commands import Command, Result, WireOperation
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk import layer_writer
 from raft_engine.kv.disk.building import build_database
-from raft_engine.kv.disk.conversion import Converter
+from raft_engine.kv.disk.conversion import Converted, convert_if_unchecked
 from raft_engine.kv.disk.disk_view import DiskView
 from raft_engine.kv.disk.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
 from raft_engine.kv.disk.layer_writer import WRITE_AFTER_S, Contents, LayerWriter, changes_that_fit
@@ -161,7 +161,7 @@ class DiskStore(KeyValueStore, SendsFile):
         Args:
             cluster_id: Returns the id of the node's cluster, or "" while it has none. The database of
                 another cluster is refused.
-            converts: Whether a database of format 1 is converted in the background.
+            converts: Whether a database of format 1 is converted when it is opened or installed, which takes a while.
 
         Raises:
             Damaged: The stored data is corrupt.
@@ -172,9 +172,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self._directory = directory
         self._cluster_id = cluster_id
         self._state_files = StateFiles(directory, files or Files(), cluster_id)
-        self._converter = None
-        if converts and new_format() == FORMAT:
-            self._converter = Converter(self._state_files.files, self.known_damage)
+        self._converts = converts
         self._reserved_file = ReservedFile()
         self._views = OpenViews(self._gate, self._state_files, self._reserved_file)
         self._next_hashing = Hashing.SHA256
@@ -188,21 +186,27 @@ class DiskStore(KeyValueStore, SendsFile):
         self._previous_batch_write_s = 0.0
         """How long the writing thread will need for the last applied batch."""
         self.changes_max = changes_that_fit(self._state_files.free_bytes())
-        database = self._state_files.open_newest()
-        self._adopt_meta_of(database)
+        opened = self._converted(self._state_files.open_newest())
+        self._adopt(opened)
         self._writer = LayerWriter(
             self,
-            database,
+            opened.database,
             gate=self._gate,
             state_files=self._state_files,
             views=self._views,
-            converter=self._converter,
             write_after_s=write_after_s,
         )
 
-    def _adopt_meta_of(self, database: Database) -> None:
-        """Take over the applied entry, the window of idempotency keys and the format from the database."""
-        meta = database.meta
+    def _converted(self, database: Database) -> Converted:
+        return convert_if_unchecked(database, self._state_files) if self._converts else Converted(database)
+
+    def _adopt(self, opened: Converted) -> None:
+        """Take over the applied entry, the window of idempotency keys, the format and the damage of a database."""
+        self.known_damage.clear()
+        if isinstance(opened.obstacle, Damaged):
+            self.known_damage.record_error(opened.obstacle)
+        self._why_unconverted = str(opened.obstacle or "")
+        meta = opened.database.meta
         self.last_applied = meta.applied
         self.window_from = meta.window_from
         """The number of the oldest idempotency key that is remembered."""
@@ -328,23 +332,21 @@ class DiskStore(KeyValueStore, SendsFile):
 
         Damage in the old database is ignored, because the new one repairs it. Any other failure is raised.
         """
-        with self._state_files.replacing:
+        with suppress(Damaged):
+            self._writer.check_sound()  # a failed disk raises here, before any file is moved
+        replacement = self._converted(self._state_files.put_in_place(path))
+        with self._gate:
             with suppress(Damaged):
-                self._writer.check_sound()  # a failed disk raises here, before any file is moved
-            replacement = self._state_files.put_in_place(path)
-            with self._gate:
-                with suppress(Damaged):
-                    self._writer.flush()  # views may still be waiting for the layers of the old database
-                old_database = self._writer.now.database
-                was_writer_stopped = self._writer.failure is not None
-                self._writer.continue_from(replacement)
-                self._writer.expect_replay()
-                self._adopt_meta_of(replacement)
-                self.known_damage.clear()
-                self._forget_changes()
-            if was_writer_stopped:
-                self._writer.restart()
-            self._state_files.discard(old_database)
+                self._writer.flush()  # views may still be waiting for the layers of the old database
+            old_database = self._writer.now.database
+            was_writer_stopped = self._writer.failure is not None
+            self._writer.continue_from(replacement.database)
+            self._writer.expect_replay()
+            self._adopt(replacement)
+            self._forget_changes()
+        if was_writer_stopped:
+            self._writer.restart()
+        self._state_files.discard(old_database)
 
     def flush(self) -> None:
         """Return when everything applied so far is in the database.
@@ -535,9 +537,9 @@ class DiskStore(KeyValueStore, SendsFile):
         if new_format() != FORMAT:
             why = "APSW lacks SQLite's checksum VFS"
             hint = WHEEL_HINT
-        elif self._converter is not None and self._converter.obstacle and not self.verifies_absence:
-            why = f"its conversion is postponed: {self._converter.obstacle}"
-            hint = "if the disk of this node is nearly full, free some space (the conversion is retried automatically)"
+        elif self._why_unconverted:
+            why = f"its conversion is postponed: {self._why_unconverted}"
+            hint = "if the disk of this node is nearly full, free some space, and then restart the node"
         else:
             return None
         detail = f"the database has no page checksums yet, so damage can hide a key without being detected: {why}"

@@ -30,21 +30,19 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
-from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
 from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raft_engine.errors import Panicked, RaftError, Stopped
-from raft_engine.kv.disk.conversion import Converter
 from raft_engine.kv.disk.disk_view import DiskView, open_view
 from raft_engine.kv.disk.open_views import OpenViews
 from raft_engine.kv.disk.state_files import StateFiles
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.read_cache import ReadCache
 from raft_engine.kv.sqlite.database import VACUUM_PAGES, Database
-from raft_engine.kv.sqlite.tables import FORMAT, Numbered
+from raft_engine.kv.sqlite.tables import Numbered
 from raft_engine.kv.views import Item
 from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.types.log_id import LogId
@@ -123,13 +121,12 @@ class Contents(msgspec.Struct, frozen=True):
 
 
 class Store(Protocol):
-    """What the writer uses of its store. It sets `changes_max` and `verifies_absence`, and reads the rest.
+    """What the writer uses of its store. It sets `changes_max`, and reads the rest.
 
     Attributes:
         window_from: The number of the oldest idempotency key that is remembered.
         window_to: The number that the next idempotency key gets.
         changes_max: The number of changed keys or moved pages for which one commit has enough free space.
-        verifies_absence: Whether the database has page checksums, without which damage can hide a key.
     """
 
     last_applied: LogId
@@ -137,7 +134,6 @@ class Store(Protocol):
     window_to: int
     known_damage: KnownDamage
     changes_max: int
-    verifies_absence: bool
 
 
 class LayerWriter:
@@ -148,7 +144,6 @@ class LayerWriter:
 
     Args:
         gate: The store's lock.
-        converter: Converts a database of format 1, one step after each commit.
 
     Attributes:
         now: The current `Contents`. `now.layers[0]` takes the changes, and `now.layers[-1]` is written next.
@@ -169,14 +164,12 @@ class LayerWriter:
         gate: threading.Lock,
         state_files: StateFiles,
         views: OpenViews,
-        converter: Converter | None,
         write_after_s: float,
     ) -> None:
         self._store = store
         self._gate = gate
         self._state_files = state_files
         self._views = views
-        self._converter = converter
         self._write_after_s = write_after_s
         self._changed = threading.Condition(gate)
         """Wakes the thread, and the callers that wait for the thread."""
@@ -342,9 +335,6 @@ class LayerWriter:
             self._fail(error)
         except Exception as error:  # noqa: BLE001 (raised by the next `apply`)
             self._fail(Panicked(f"writing the state machine: {type(error).__name__}: {error}"))
-        finally:
-            if self._converter is not None:
-                self._converter.cancel()
 
     def _next_layer(self) -> Layer | None:
         """Wait for a frozen layer and return the oldest one, or None if the store is closed and everything is written."""
@@ -430,7 +420,6 @@ class LayerWriter:
         # The database holds exactly the state after `applied`, which is what the jobs and new views must see.
         self._views.limit(database, is_disk_nearly_full=_is_disk_nearly_full(changes_max))
         _serve_waiters(layer, database)
-        self._advance_conversion(layer, database)
         self._record_speed(layer, begun)
 
         if vacuum_pages and _is_vacuum_useful(layer, freed_pages=database.free_pages - free_pages_before):
@@ -493,30 +482,6 @@ class LayerWriter:
             if self.is_closed or is_next_layer_due:
                 return
             database.write({}, [], applied, window, pages)
-
-    def _advance_conversion(self, layer: Layer, database: Database) -> None:
-        """Do one step of the conversion, if there is one, and switch to the converted file when it is complete."""
-        if self._converter is None:
-            return
-        converted = self._converter.step(database, layer.items)
-        if converted is not None:
-            self._continue_converted(converted)
-
-    def _continue_converted(self, path: Path) -> None:
-        """Continue with a file that has the same state, unless a snapshot is being installed."""
-        if not self._state_files.replacing.acquire(blocking=False):
-            self._state_files.remove(path)
-            return
-        try:
-            database = self._state_files.put_in_place(path)
-            with self._gate:
-                replaced = self.now
-                self.now = msgspec.structs.replace(replaced, database=database)
-                self._store.verifies_absence = True
-            self._state_files.discard(replaced.database)
-        finally:
-            self._state_files.replacing.release()
-        logger.info("the database is converted to format %d, which has a checksum on every page", FORMAT)
 
     def _fail(self, error: RaftError) -> None:
         logger.critical("the state machine can no longer be written: %s", error)

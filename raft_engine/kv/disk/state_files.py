@@ -10,26 +10,22 @@ from __future__ import annotations
 
 import os
 import re
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from raft_engine.kv.disk.conversion import CONVERTING_NAME
 from raft_engine.kv.disk.file_transfer import COPY_SUFFIX
 from raft_engine.kv.sqlite.database import Database
 from raft_engine.storage.files import Files, disk_errors
 
 BUILDING_NAME: Final = "building.db"
+CONVERTING_NAME: Final = "converting.db"
 _FILE_PATTERN: Final = re.compile(r"state-(\d+)\.db")
 _COMPANIONS: Final = ("-wal", "-shm", "-journal")
 
 
 class StateFiles:
     """The directory of an open store. Creating this object removes the remains of interrupted work.
-
-    Attributes:
-        replacing: The lock that a thread holds from `put_in_place` until `discard` has returned.
 
     Raises:
         StorageFailed: The disk failed.
@@ -38,7 +34,6 @@ class StateFiles:
     def __init__(self, directory: Path, files: Files, cluster_id: Callable[[], str]) -> None:
         self.directory = directory
         self.files = files
-        self.replacing = threading.Lock()
         self._cluster_id = cluster_id
         with disk_errors("opening the state machine", directory):
             self._number = self._prepare_directory()

@@ -6,8 +6,8 @@ would not see the locks of APSW's copy, and would write pages without their chec
 Terms:
 
 - The *checksum VFS* is the SQLite extension that writes and verifies the checksums.
-- A database of *format 2* has page checksums, and one of *format 1* has none. A node converts format 1 in
-  the background (`conversion.py`). In both formats, each row also has a CRC of its own.
+- A database of *format 2* has page checksums, and one of *format 1* has none. A node converts format 1 when
+  it opens the file (`conversion.py`). In both formats, each row also has a CRC of its own.
 - A *frame* is a changed page in the write-ahead log.
 
 **Free pages.** SQLite shrinks the file by moving pages through the write-ahead log, which needs space.
