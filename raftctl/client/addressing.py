@@ -78,7 +78,7 @@ def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str]
             yield from http.pieces(url, headers=named, silent_s=silent_s)
         except CtlError as error:
             cause = error.__cause__
-            is_refused_by_other_node = isinstance(cause, StatusError) and cause.status == 409 and cause.node != str(node)
+            is_refused_by_other_node = isinstance(cause, StatusError) and code_of(cause.reply) == "other_node"
             if not is_refused_by_other_node:
                 raise
         else:

@@ -34,17 +34,16 @@ class BlockingConnection:
     def send(self, exchange: Exchange) -> Reply:
         with exchange.translating(), contextlib.closing(self._request(exchange)) as response:
             check_coding(response)
-            for piece in response.iter_raw():
-                exchange.receive(piece)
+            reply = _read_reply(response, exchange)
         del self._stream.exchange  # an idle connection keeps no bodies
-        return Reply(response.status_code, dict(response.headers.items()), bytes(exchange.received))
+        return reply
 
     def stream(self, exchange: Exchange) -> Iterator[bytes]:
         """Yield the pieces of a body. The time of the exchange begins anew for each."""
         with exchange.translating(), contextlib.closing(self._request(exchange)) as response:
             check_coding(response)
             if response.status_code != httpx.codes.OK:
-                raise StatusError(response.status_code, response.headers.get("x-raft-node"))
+                raise StatusError(_read_reply(response, exchange))
             for piece in response.iter_raw():
                 yield piece
                 exchange.begun = time.monotonic()
@@ -67,6 +66,12 @@ class BlockingConnection:
 
     def close(self) -> None:
         self._stream.close()
+
+
+def _read_reply(response: httpx.Response, exchange: Exchange) -> Reply:
+    for piece in response.iter_raw():
+        exchange.receive(piece)
+    return Reply(response.status_code, dict(response.headers.items()), bytes(exchange.received))
 
 
 class _Stream(httpcore.NetworkBackend, httpcore.NetworkStream):

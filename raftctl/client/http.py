@@ -19,6 +19,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -28,6 +29,7 @@ from raftctl.client.access import Access
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.connections import Transport
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
+from raftctl.client.replies import code_of, lacks_verdict
 from raftctl.client.tls import explained
 from raftctl.client.transport import (
     Attempt,
@@ -184,8 +186,9 @@ class Http:
         ):
             reply = self.transport.send(attempt)
             line.outcome = f"{reply.status} in"
-            note_reply(reply.status)
-        if reply.status in _DENIED and self.access.refresh() != access_version:
+            may_have_changed = method != "GET" and lacks_verdict(reply)
+            note_reply(HTTPStatus.BAD_GATEWAY if may_have_changed else reply.status)
+        if reply.status in _DENIED and not may_have_changed and self.access.refresh() != access_version:
             return self.send(method, url, body=body, headers=headers, wait_s=wait_s, within_s=within_s)
         self._extend_deadline_by_transfer(begun, size_bytes=len(body or b"") + len(reply.body))
         if url.endswith(_POLLS):
@@ -330,9 +333,10 @@ def _translated(
     error: NotSentError | NoReplyError, method: str, url: str, deadline: Deadline, *, is_cut_short: bool
 ) -> CtlError:
     why = printable(str(error))
-    if isinstance(error, StatusError) and error.status == 401:
+    status_of_node = error.reply.status if isinstance(error, StatusError) and code_of(error.reply) else None
+    if status_of_node == HTTPStatus.UNAUTHORIZED:
         return CtlError("unauthorized", f"{url}: the token or certificate is not accepted ({why})")
-    if isinstance(error, StatusError) and error.status == 403:
+    if status_of_node == HTTPStatus.FORBIDDEN:
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
     if is_cut_short and _may_only_need_time(error, method):
         return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", deadline.option)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
+from raft_engine.common.net.problem_type import PROBLEM_TYPE_PREFIX, is_verdict_of_node
 from raftctl import signals
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.http_types import Reply
@@ -67,16 +69,32 @@ def not_an_endpoint(where: str, why: str) -> CtlError:
     return CtlError("not_an_endpoint", message, hint=_CHECK_ENDPOINTS)
 
 
+def lacks_verdict(reply: Reply) -> bool:
+    """Return whether a reply is an error that does not say what became of a change, because a gateway may have sent it."""
+    if reply.status < HTTPStatus.MULTIPLE_CHOICES or reply.status == HTTPStatus.NOT_MODIFIED:
+        return False
+    problem = problem_of(reply)
+    return problem is None or not is_verdict_of_node(problem.type, reply.status, names_node="x-raft-node" in reply.headers)
+
+
 def require_explanation(reply: Reply, method: str, url: str) -> Reply:
-    """Return the reply, unless a change failed without an error document.
+    """Return the reply, unless a change failed without a node's verdict.
 
     Raises:
-        CtlError: `unclear_answer` for such a failure, because a proxy may have passed the change on.
+        CtlError: `unclear_answer` for such a failure, because a gateway may have passed the change on.
     """
-    if method == "GET" or reply.status < 500 or code_of(reply):
+    if method == "GET" or not lacks_verdict(reply):
         return reply
-    message = f"{url} answered {method} with status {reply.status} and no explanation; the change may have been carried out"
-    raise CtlError("unclear_answer", message, hint=_CHECK_ENDPOINTS, status=reply.status)
+    message = f"{url} answered {method} with status {reply.status}, but not as a node; the change may have been carried out"
+    raise CtlError("unclear_answer", message, hint=_hint_for_page(reply.status), status=reply.status)
+
+
+def _hint_for_page(status: int) -> Hint:
+    if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+        return "raise the proxy's limit for request bodies; in nginx that is client_max_body_size"
+    if status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.TOO_MANY_REQUESTS}:
+        return "check the rules and limits of the gateway in front of the nodes"
+    return _CHECK_ENDPOINTS
 
 
 def require_endpoint(reply: Reply, method: str, url: str, path: str) -> Reply:
@@ -120,12 +138,14 @@ def require_success(reply: Reply, where: str) -> None:
 
 
 def problem_of(reply: Reply) -> models.Problem | None:
+    """Return the error document of a node, or None if the body is anything else."""
     try:
         raw = msgspec.json.decode(reply.body)
         fields = {name: value for name, value in raw.items() if value is not None}
-        return msgspec.convert(fields, models.Problem, strict=False)
+        problem = msgspec.convert(fields, models.Problem, strict=False)
     except (msgspec.MsgspecError, UnicodeDecodeError, AttributeError):
         return None
+    return problem if problem.type.startswith(PROBLEM_TYPE_PREFIX) else None
 
 
 def decode_status(reply: Reply) -> NodeStatus | None:
@@ -141,19 +161,32 @@ def code_of(reply: Reply) -> str:
     return problem.code if problem is not None else ""
 
 
+def retry_after_s(reply: Reply) -> float:
+    """Return how long the header Retry-After asks to wait (RFC 9110, 10.2.3), or 0 if it is missing or malformed."""
+    text = reply.headers.get("retry-after", "")
+    if not text or text.isdecimal():
+        return float(text or 0)
+    from email.utils import parsedate_to_datetime  # noqa: PLC0415 (it loads slowly)
+
+    try:
+        date = reply.headers.get("date")  # the sender's clock may differ from ours
+        present = parsedate_to_datetime(date).timestamp() if date else time.time()
+        return max(parsedate_to_datetime(text).timestamp() - present, 0.0)
+    except (ValueError, OverflowError):
+        return 0.0
+
+
 def failure(reply: Reply, where: str) -> CtlError:
     """Return the error for a failed reply. A reply without an error document is taken not to come from a node."""
     problem = problem_of(reply)
-    if problem is None or not problem.code:
-        if reply.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-            hint = "raise the proxy's limit for request bodies; in nginx that is client_max_body_size"
-            return CtlError(
-                "too_large", f"a proxy in front of {where} refuses a request of this size", hint=hint, status=413
-            )
+    if problem is None:
+        hint = _hint_for_page(reply.status)
+        if reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            hint = Advice(hint, see("status"))
+        elif hint is _CHECK_ENDPOINTS:
+            hint = Advice(hint, "for an etcd cluster: --engine etcd")
         message = f"{where} answered with status {reply.status} and no explanation"
-        is_of_balancer = reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR
-        check = Advice(_CHECK_ENDPOINTS, see("status") if is_of_balancer else "for an etcd cluster: --engine etcd")
-        return CtlError("not_an_endpoint", message, hint=check, status=reply.status)
+        return CtlError("not_an_endpoint", message, hint=hint, status=reply.status)
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
     advice = _HINTS_FOR_RAFTCTL.get(problem.code) or problem.advice
     if problem.duplicate:  # the node advises a new Idempotency-Key, which each run of a command has anyway

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raft_engine.common.net.lookups import SlowLookupError, wait_for_first_lookup, why_unresolved
-from raftctl.client.http_types import REPLY_BYTES_MAX
+from raftctl.client.http_types import REPLY_BYTES_MAX, Reply
 from raftctl.client.proxy import proxy_for
 from raftctl.config.endpoint_url import host_and_port
 
@@ -63,12 +63,11 @@ class NoReplyError(Exception):
 
 
 class StatusError(NoReplyError):
-    """The request for a stream was answered with a status other than 200, by `node` if the reply names one."""
+    """The request for a stream got a `reply` with a status other than 200."""
 
-    def __init__(self, status: int, node: str | None = None) -> None:
-        super().__init__(f"status {status}")
-        self.status = status
-        self.node = node
+    def __init__(self, reply: Reply) -> None:
+        super().__init__(f"status {reply.status}")
+        self.reply = reply
 
 
 def load_httpx() -> None:

@@ -790,6 +790,7 @@ class ProblemLeader(msgspec.Struct, frozen=True):
 class Problem(Hinted, frozen=True, kw_only=True):
     """The fields of an error reply (RFC 9457) that raftctl uses."""
 
+    type: str = ""
     title: str = ""
     status: int = 0
     detail: str = ""

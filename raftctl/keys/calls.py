@@ -28,7 +28,7 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import is_plain, missing_reply, traced
 from raftctl.client.http_types import NO_TLS_FILES, Reply
 from raftctl.client.key_protocol import duration, escaped
-from raftctl.client.replies import code_of, decode_status, failure, require_endpoint, require_explanation
+from raftctl.client.replies import decode_status, failure, lacks_verdict, problem_of, require_endpoint, require_explanation
 from raftctl.client.tls import explained
 from raftctl.client.transport import Attempt, NoReplyError, NotSentError
 from raftctl.cluster.models import NodeStatus
@@ -165,7 +165,7 @@ class Caller:
         has_round_failed = is_worth_repeating(error) and retries.tried.issuperset(self.endpoints.select_round(call))
         if has_round_failed and not call.once and await self._rediscover(call, retries):
             retries.tried.clear()
-        pause_s = retries.pause_s(error, self.endpoints.select_round(call))
+        pause_s = retries.pause_s(error, self.endpoints.select_round(call), driver.now())
         slack_s = retries.ends_at - driver.now() - retries.last_attempt_s
         if slack_s < _PAUSE_MIN_S or pause_s == math.inf:
             raise retries.build_timeout_error(self.endpoints.select_round(call), self.timeout_option) from error
@@ -221,19 +221,24 @@ class Caller:
         return result
 
     async def _probe(self, url: str, key: bytes, call: Call, retries: Retries) -> None:
-        """Learn the present revision from the headers of a read. Any refusal is left to the write itself.
+        """Learn the present revision from the headers of a read. A node's refusal is left to the write itself.
 
         This read needs no quorum, and returns no value. A balancer may answer or block other paths, such as `/livez`.
+
+        Raises:
+            CtlError: A gateway or another server has answered. Its answer to the write would leave the outcome unknown.
         """
         probe = Request("GET", f"/v1/kv/{escaped(key)}?consistency=stale", _ignore_reply, {"if-none-match": "*"})
         reply = await self._send(url, probe, call, retries)
-        if reply.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not code_of(reply):
+        may_allow_only_writes = reply.status in {HTTPStatus.FORBIDDEN, HTTPStatus.METHOD_NOT_ALLOWED}
+        if lacks_verdict(reply) and problem_of(reply) is None and not may_allow_only_writes:
             raise failure(reply, url)
 
     async def _send(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
         call.sent_at = self.driver.now()
         reply = await self._exchange(url, request, call, retries)
         self._note_reply(url, reply, call)
+        retries.note_retry_after(url, reply, self.driver.now())
         return reply
 
     async def _exchange(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
@@ -278,7 +283,7 @@ class Caller:
     def _note_reply(self, url: str, reply: Reply, call: Call) -> None:
         self.endpoints.note_reply(url, reply)
         call.answered_by = cluster = reply.headers.get("x-raft-cluster", "")
-        if self.endpoints.position.cluster and not cluster:  # a balancer has answered by itself
+        if lacks_verdict(reply) or (self.endpoints.position.cluster and not cluster):  # a balancer has answered by itself
             return
         if reply.status < HTTPStatus.BAD_REQUEST or reply.status in {HTTPStatus.NOT_FOUND, HTTPStatus.PRECONDITION_FAILED}:
             self.endpoints.note_revision(cluster, _applied(reply) or 0, self.driver.now())

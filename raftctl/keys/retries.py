@@ -11,15 +11,19 @@ from typing import Final, NamedTuple
 
 from raftctl.advice import Advice, Command
 from raftctl.client.http import NoTimeLeftError, no_node_answers
+from raftctl.client.http_types import Reply
+from raftctl.client.replies import code_of, retry_after_s
 from raftctl.client.tls import DistrustError
 from raftctl.deadline import last_attempt_s
-from raftctl.error_codes import Trait
+from raftctl.error_codes import Trait, meaning_of
 from raftctl.errors import CtlError
 
 BALANCER_TRIES: Final = 5
 """How often a failure that may be one node's is repeated. A balancer needs several tries to reach each node."""
 _FIRST_PAUSE_S: Final = 0.05
 _PAUSE_MAX_S: Final = 0.5
+_RETRY_AFTER_MAX_S: Final = 60.0
+"""A maintenance page may name hours, and a call without a time limit should notice an earlier end."""
 _GROWTH: Final = (1, 1, 2, 2, 4)
 """The factor of an attempt's time after each number of timeouts. If several attempts time out, the link may be slow."""
 _NODE_SHARE: Final = 0.8
@@ -125,6 +129,8 @@ class Retries:
         self._rounds_with_gap = 0
         self._rounds_with_other_server = 0
         self._pause_s = _FIRST_PAUSE_S
+        self._not_before: dict[str, float] = {}
+        """When each endpoint that has sent Retry-After wants the next attempt."""
         call.errors = {}
 
     @property
@@ -164,6 +170,11 @@ class Retries:
             self.wait_s = 0.0
             self.ends_at = now + (call.timeout_s or math.inf)
 
+    def note_retry_after(self, url: str, reply: Reply, now: float) -> None:
+        """Record a reply's Retry-After, except during an election, which takes less than the header's unit of a second."""
+        if (wait_s := retry_after_s(reply)) and not meaning_of(code_of(reply)).has(Trait.ELECTION):
+            self._not_before[url] = now + min(wait_s, _RETRY_AFTER_MAX_S)
+
     def distrusts_all(self, urls: Sequence[str]) -> bool:
         return all(isinstance(self._call.errors.get(url), DistrustError) for url in urls)
 
@@ -174,28 +185,39 @@ class Retries:
         if answers and not may_pass and self.unknown_outcome in {None, *answers}:  # no refusal settles an earlier attempt
             raise self.build_final_error(answers[0])
 
-    def pause_s(self, error: CtlError, urls: Sequence[str]) -> float:
+    def pause_s(self, error: CtlError, urls: Sequence[str], now: float) -> float:
         """Return how long to wait before the next attempt, which is infinite if there is no time for one.
 
         Raises:
             CtlError: No further attempt can help.
         """
         insists = (self._call.persists or self.unknown_outcome is not None) and not error.meaning.is_lasting
-        if self._call.once or not (is_worth_repeating(error) or insists):
+        is_too_large = error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+        if self._call.once or is_too_large or not (is_worth_repeating(error) or insists):
             raise self.build_final_error(error)
         if not self.tried.issuperset(urls):
-            return 0.0
+            return self._wait_for_endpoint(0.0, urls, now)
         self.tried.clear()
         if lasting := self._find_lasting_error([self._call.errors[url] for url in urls]):
             raise self.build_final_error(lasting)
-        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _PAUSE_MAX_S)
-        return pause_s * _jitter.uniform(0.5, 1.0) if self._call.timeout_s else math.inf
+        if not self._call.timeout_s:
+            return math.inf
+        pause_s = self._pause_s * _jitter.uniform(0.5, 1.0)
+        self._pause_s = min(2 * self._pause_s, _PAUSE_MAX_S)
+        return self._wait_for_endpoint(pause_s, urls, now)
+
+    def _wait_for_endpoint(self, pause_s: float, urls: Sequence[str], now: float) -> float:
+        """Lengthen a pause until some endpoint wants an attempt. Those that want a longer pause miss this round."""
+        waits_s = {url: self._not_before.get(url, now) - now for url in urls if url not in self.tried}
+        pause_s = max(pause_s, min(waits_s.values()))
+        self.tried.update(url for url, wait_s in waits_s.items() if wait_s > pause_s)
+        return pause_s
 
     def _find_lasting_error(self, errors: Sequence[CtlError]) -> CtlError | None:
         """Return the error that ends the call after a round with these errors, if there is one."""
         gaps = [error for error in errors if error.meaning.has(Trait.GAP)]
         if not gaps:
-            self._rounds_with_other_server += all(map(_is_success_of_other_server, errors))
+            self._rounds_with_other_server += all(map(_is_change_at_other_server, errors))
             is_lasting = all(map(self._is_hopeless, errors)) or self._rounds_with_other_server >= BALANCER_TRIES
             return errors[0] if is_lasting else None
         gap = min(gaps, key=lambda error: error.meaning.is_lasting)
@@ -259,16 +281,16 @@ def _rank_error(error: CtlError) -> tuple[bool, ...]:
     )
 
 
-def _is_success_of_other_server(error: CtlError) -> bool:
-    """Return whether a write got a success that no node has sent, such as a sign-in page. Waiting does not cure that."""
-    return error.code == "unclear_answer" and (error.status or 0) < HTTPStatus.INTERNAL_SERVER_ERROR
+def _is_change_at_other_server(error: CtlError) -> bool:
+    """Return whether a change got an answer such as a sign-in page, which no node has sent. Waiting does not cure that."""
+    return error.code == "unclear_answer" and not _is_busy(error)
 
 
 def is_other_server(error: CtlError) -> bool:
     """Return whether something other than a node or its balancer has answered, such as etcd."""
+    return error.code == "not_an_endpoint" and not _is_busy(error)
+
+
+def _is_busy(error: CtlError) -> bool:
     status = error.status or 0
-    is_busy = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in {
-        HTTPStatus.REQUEST_TIMEOUT,
-        HTTPStatus.TOO_MANY_REQUESTS,
-    }
-    return error.code == "not_an_endpoint" and not is_busy
+    return status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS}

@@ -66,6 +66,11 @@ def log_id(index: int, term: int = 2, node: int = 1) -> Json:
     return {"term": term, "node_id": node, "index": index}
 
 
+def with_type(body: Json) -> Json:
+    """Return a body with the `type` that a node gives to an error."""
+    return body | {"type": f"urn:raft-engine:problem:{body['code']}"} if body.get("code") else body
+
+
 def problem(status: int, code: str, detail: str = "because", **more: Any) -> httpx.Response:
     body = {
         "type": f"urn:raft-engine:problem:{code}",
@@ -257,6 +262,13 @@ class FakeCluster:
         return node in self.nodes and not isinstance(self.down.get(node), httpx.ConnectError)
 
     def _answer(self, request: httpx.Request) -> httpx.Response:
+        reply = self._reply_to(request)
+        if reply.is_server_error and reply.headers.get("content-type") == "application/problem+json":
+            headers = {"x-raft-node": str(node_of(request)), **reply.headers}
+            return httpx.Response(reply.status_code, content=reply.content, headers=headers)
+        return reply
+
+    def _reply_to(self, request: httpx.Request) -> httpx.Response:
         node, path = node_of(request), request.url.path
         is_json = "json" in request.headers.get("content-type", "")
         body = json.loads(request.content) if request.content and is_json else {}

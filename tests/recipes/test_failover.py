@@ -46,7 +46,11 @@ async def test_a_silent_first_member_leaves_time_for_the_next(monkeypatch, failu
 async def test_a_watch_with_a_short_timeout_outlasts_an_election_and_reports_an_outage(monkeypatch, outage_s, outcome):
     async def request(*_):
         await asyncio.sleep(0.3)
-        return SEVEN if now() > outage_s else Response(503, b'{"code": "no_leader"}', node="2")
+        return (
+            SEVEN
+            if now() > outage_s
+            else Response(503, b'{"type": "urn:raft-engine:problem:no_leader", "code": "no_leader"}', node="2")
+        )
 
     monkeypatch.setattr(AwaitedPool, "request", request)
     with outcome:
@@ -54,7 +58,11 @@ async def test_a_watch_with_a_short_timeout_outlasts_an_election_and_reports_an_
 
 
 async def test_a_new_query_finds_the_upgraded_member_behind_a_load_balancer(monkeypatch):
-    members = [SEVEN, *[Response(409, b'{"code": "not_yet_supported"}', node="1")] * 2]
+    members = [
+        SEVEN,
+        *[Response(409, b'{"type": "urn:raft-engine:problem:not_yet_supported", "code": "not_yet_supported"}', node="1")]
+        * 2,
+    ]
 
     async def request(*_):
         return members[-1]

@@ -114,7 +114,7 @@ async def test_concurrent_calls_share_requests_and_keep_their_own_errors(start, 
 
 
 async def unknown_path(_send):
-    return Response(404, b'{"code": "not_found"}')
+    return Response(404, b'{"type": "urn:raft-engine:problem:not_found", "code": "not_found"}')
 
 
 async def lost_reply(send):
@@ -140,6 +140,21 @@ async def test_the_commands_of_a_failed_batch_are_carried_out_once(start, posts,
     posts[1]["/v1/commands/batch"] = fault
     assert sorted(await asyncio.gather(*(shop.add("apples", 1) for _ in range(8)))) == [*range(1, 9)]
     assert (await shop.add("apples", 0), posts[1]) == (8, {})
+
+
+@pytest.mark.parametrize(("status", "code"), [(401, "unauthorized"), (404, ""), (413, "too_large"), (503, "no_leader")])
+async def test_a_gateways_page_does_not_say_that_a_command_failed(start, monkeypatch, status, code):
+    _, (url,) = await start()
+    shop = connect(Shop, url, timeout_s=120)
+    await shop.add("apples", 0)
+    post, pages = AwaitedPool.request, [Response(status, json.dumps({"code": code}).encode())]
+
+    async def replace_reply(*arguments):
+        response = await post(*arguments)
+        return pages.pop() if pages else response
+
+    monkeypatch.setattr(AwaitedPool, "request", replace_reply)
+    assert await shop.add("apples", 1) == 1
 
 
 async def test_https_for_a_member_without_tls_gets_the_hint_to_use_http(start):
@@ -252,7 +267,7 @@ async def test_a_refusal_after_a_lost_reply_leaves_the_outcome_unknown(start, mo
     _, urls = await start()
     shop, send = connect(Shop, urls), Endpoints._reply
     await shop.add("apples", 1)
-    replies = [Response(401), Response(502)]
+    replies = [Response(401, b'{"type": "urn:raft-engine:problem:unauthorized", "code": "unauthorized"}'), Response(502)]
     monkeypatch.setattr(Endpoints, "_reply", lambda self, url, _: send(self, url, replies.pop()))
     with pytest.raises(OutcomeUnknown):
         await shop.add("apples", 1)

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from raft_engine.common.net.problem_type import PROBLEM_TYPE_PREFIX
 from raft_engine.errors import (
     ConfigError,
     Fatal,
@@ -41,7 +42,6 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 _log = logging.getLogger("raft_engine.management.problems")
 
 PROBLEM_JSON: Final = b"application/problem+json"
-_TYPE_PREFIX: Final = "urn:raft-engine:problem:"
 _REVEALING: Final = frozenset({"not_ready", "other_cluster", "other_node"})
 """The codes whose detail says something about the node. An unauthenticated client gets the title instead."""
 
@@ -312,7 +312,7 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
 def _basic_body(problem: ProblemError, detail: str, hint: str) -> schema.Problem:
     """Return a body with the fields that every client gets."""
     return schema.Problem(
-        type=_TYPE_PREFIX + problem.code,
+        type=PROBLEM_TYPE_PREFIX + problem.code,
         title=PROBLEMS[problem.code].title,
         status=problem.status,
         detail=detail,

@@ -29,6 +29,7 @@ from raft_engine.api.call_style import BLOCKING, Style
 from raft_engine.common.net.endpoint_urls import endpoint_urls
 from raft_engine.common.net.hosts import host_named
 from raft_engine.common.net.lookups import begin_first_lookup
+from raft_engine.common.net.problem_type import is_verdict_of_node
 from raft_engine.common.system.file_stamp import stamp_of
 from raft_engine.common.texts.text import UnreadableTextError, read_text
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials
@@ -98,6 +99,7 @@ _BUSY: Final = frozenset({"overloaded", "too_many_connections", "request_timeout
 
 
 class _Problem(msgspec.Struct):
+    type: str = ""
     code: str = ""
     detail: str = ""
     hint: str | None = None
@@ -448,9 +450,10 @@ class Endpoints:
         if len(bodies) == 1:
             return [await self._request(attempt, attempt.path, bodies[0])]
         response = await self._request(attempt, f"{attempt.path}/batch", {"calls": bodies})
-        if 400 <= response.status < 500:  # nothing was carried out; a member of 0.3.0 has no such path
+        if 400 <= response.status < 500:
             self._alone_until[attempt.url] = time.monotonic() + ALONE_S
-            return [None] * len(bodies)
+            if _problem(response).code:  # else a gateway has answered, and may have passed the batch on
+                return [None] * len(bodies)
         return _responses_in(response, len(bodies))
 
     async def _request(self, attempt: _Attempt, path: str, content: object) -> Response:
@@ -468,8 +471,11 @@ class Endpoints:
     def _reply(self, url: str, response: Response) -> Reply:
         """Return the result in a response. If there is none, set `last_failure` and raise the matching error."""
         if response.status != 200 or response.node is None:
-            self.last_failure = f"{url} replied with HTTP {response.status} {_problem(response).code}".rstrip()
-            raise _error(url, response)
+            problem = _problem(response)
+            self.last_failure = f"{url} replied with HTTP {response.status} {problem.code}".rstrip()
+            if problem.code:
+                raise _error(url, response.status, problem)
+            raise _error_of_page(url, response.status, has_worked=bool(self._cluster))
         try:
             reply = _decode_reply(response.content)
         except msgspec.MsgspecError:
@@ -527,27 +533,36 @@ def _tls_error(refusal: ssl.SSLError, url: str, credentials: Credentials | None)
 
 
 def _problem(response: Response) -> _Problem:
-    """Return the error body of a response. It is empty after a success, and if the body cannot be decoded."""
+    """Return the error body of a response. It is empty after a success, and if it is not a member's verdict."""
     if response.status == 200:
         return _Problem()
     try:
-        return msgspec.json.decode(response.content, type=_Problem)
+        problem = msgspec.json.decode(response.content, type=_Problem)
     except (msgspec.MsgspecError, RecursionError):
         return _Problem()
+    return problem if is_verdict_of_node(problem.type, response.status, names_node=response.node is not None) else _Problem()
 
 
-def _error(url: str, response: Response) -> RaftError:
-    """Return the exception for a reply that is not a result. The reply may come from a proxy."""
-    problem = _problem(response)
-    status = response.status
+def _error_of_page(url: str, status: int, *, has_worked: bool) -> RaftError:
+    """Return the exception for a reply of a gateway or of another server, which may have passed the request on.
+
+    A client to which no member has answered yet has no session, and so has sent no command.
+    """
+    detail = f"{url} replied with HTTP {status}, but the reply is not from a member"
+    if has_worked or status >= 500 or status in {408, 429}:
+        return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read the state before you retry"))
+    return ConfigError(detail)
+
+
+def _error(url: str, status: int, problem: _Problem) -> RaftError:
+    """Return the exception for a member's error."""
     code = problem.code
     if code in _FINAL_ANSWERS:
         return _FINAL_ANSWERS[code](problem.detail)
-    detail = f"{url}: {problem.detail}" if code else f"{url} replied with HTTP {status}, but the reply is not from a member"
+    detail = f"{url}: {problem.detail}"
     if code in _NOT_DONE:
         return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
-    is_proxy_busy = not code and status in {408, 429}
-    if code in _BUSY or is_proxy_busy:
+    if code in _BUSY:
         return Overloaded(Refusal(RefusalCode.OVERLOADED, detail))
     if status >= 500 and code != "not_supported":
         return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read the state before you retry"))

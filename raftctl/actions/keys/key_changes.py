@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from http import HTTPStatus
 from itertools import chain
 from typing import IO, Final, NamedTuple
 
@@ -297,7 +298,7 @@ class KeyWriter:
             self._send(batch)
         except CtlError as error:
             has_raced = error.code == "precondition_failed"
-            if len(batch) > 1 and (has_raced or error.code == "too_large"):
+            if len(batch) > 1 and (has_raced or error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE):
                 middle = len(batch) // 2
                 self._write(batch[:middle])
                 self._write(batch[middle:])

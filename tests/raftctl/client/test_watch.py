@@ -11,9 +11,11 @@ import pytest
 from raftctl.client import event_watch as watch
 from raftctl.client.connections import Transport
 from raftctl.client.http import Http
+from raftctl.client.http_types import Reply
 from raftctl.client.server_sent_events import RawEvent
 from raftctl.client.transport import StatusError
 from raftctl.errors import CtlError
+from tests.raftctl.fake_cluster import problem
 
 
 def test_a_stream_without_its_first_status_is_reported(monkeypatch):
@@ -42,7 +44,7 @@ def test_a_revoked_token_ends_the_watch_when_no_node_is_left(monkeypatch, status
     revoked_everywhere = threading.Event()
 
     def refuse(*_args, **_kwargs):
-        raise StatusError(status)
+        raise StatusError(Reply(status, {}, problem(status, code).content))
 
     def listen(node, last_id):
         if last_id is not None:
@@ -76,3 +78,13 @@ def test_a_new_stream_uses_the_renewed_token_before_the_old_one_is_refused(monke
     http = Http(request_timeout_s=1, token="old", token_file=tmp_path / "token")
     (tmp_path / "token").write_text("renewed")
     assert ["Bearer renewed"] == list(http.pieces("http://127.0.0.1:1/v1/events", headers={}, silent_s=1))
+
+
+def test_a_gateway_that_refuses_a_stream_says_nothing_about_the_token(monkeypatch):
+    def refuse(*_args, **_kwargs):
+        raise StatusError(Reply(401, {}, b'{"code": "unauthorized"}'))
+
+    monkeypatch.setattr(Transport, "stream", refuse)
+    with pytest.raises(CtlError) as raised:
+        list(Http(request_timeout_s=1).pieces("http://127.0.0.1:1/v1/events", headers={}, silent_s=1))
+    assert raised.value.code == "unreachable"

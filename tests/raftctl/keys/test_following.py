@@ -17,6 +17,7 @@ from raftctl.cluster.models import KeyPage
 from raftctl.keys import AccessDenied, AsyncKeys, Change, ConfigError, ForwardToLeader, Keys, Update
 from raftctl.keys.cursor import EMPTY_POLL_S, WAIT_S
 from raftctl.keys.threads import run
+from tests.raftctl.fake_cluster import with_type
 
 URL = "http://127.0.0.1:1"
 
@@ -49,7 +50,7 @@ class Model:
         return Reply(status, headers, msgspec.json.encode(body))
 
     def refusal(self, status: int, code: str) -> Reply:
-        return self.reply(status, code=code, detail=code, title=code)
+        return self.reply(status, **with_type({"code": code, "detail": code, "title": code}))
 
     async def send(self, attempt) -> Reply:
         self.requests += 1

@@ -26,6 +26,7 @@ from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.errors import public_errors
 from raftctl.keys.store import Store
 from raftctl.keys.threads import run
+from tests.raftctl.fake_cluster import with_type
 
 START = 1_000_000
 LATE = START + 65_537
@@ -35,7 +36,7 @@ HANGS = NoReplyError("no answer")
 
 def reply(status=200, applied=START, **body):
     headers = {"x-raft-node": "1", "x-raft-cluster": "c1", "x-raft-applied": str(applied), "etag": '"7"'}
-    return Reply(status, headers, json.dumps(body).encode())
+    return Reply(status, headers, json.dumps(with_type(body)).encode())
 
 
 def written(revision=START + 1, **more):
@@ -50,6 +51,7 @@ class Script:
         self.time = 0.0
         self.applied = START
         self.probe_s = 0.0
+        self.probe_reply = None
         self.sent = []
         self.disconnected = []
         endpoints = Endpoints([f"http://{host}" for host in hosts])
@@ -69,7 +71,7 @@ class Script:
             return Reply(503, {}, b"the balancer passes on only requests for keys")
         if attempt.path == "/v1/kv/k?consistency=stale":
             self.time += self.probe_s
-            return reply(applied=self.applied)
+            return self.probe_reply or reply(applied=self.applied)
         self.sent.append(attempt)
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         answer = answer(attempt) if callable(answer) else answer
@@ -123,7 +125,7 @@ def test_a_write_is_repeated_on_a_new_connection_with_its_key(failure, hosts, as
         (reply(507, code="no_space"), Refused, "a"),
         (reply(400, code="unknown_parameter"), ConfigError, "a"),
         (reply(409, code="other_cluster"), ConfigError, "abc"),
-        (Reply(404, {}, b"page not found"), ConfigError, "abc"),
+        (Reply(413, {}, b"<html>"), OutcomeUnknown, "a"),
     ],
 )
 def test_a_final_error_comes_at_once(answer, error, hosts):
@@ -164,6 +166,85 @@ def test_a_node_without_a_leader_refuses_in_time(holds, round_trip_s, timeout_s)
     script = Script(hold)
     with pytest.raises(ForwardToLeader):
         script.put(timeout_s=timeout_s)
+
+
+PAGES = [b"<html>", b'{"code": "service_unavailable"}', b'{"type": "about:blank", "code": "unauthorized"}']
+
+
+@pytest.mark.parametrize("status", [302, 401, 403, 404, 408, 412, 429, 503])
+@pytest.mark.parametrize("body", PAGES)
+def test_a_gateways_page_is_no_verdict(status, body):
+    script = Script(Reply(status, {"content-type": "application/problem+json"}, body))
+    with pytest.raises(OutcomeUnknown):
+        script.put()
+    with pytest.raises((ConfigError, ForwardToLeader)), public_errors(is_read=True):
+        run(script.store.get(b"k", script.store.call()))
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "error"),
+    [
+        (503, "no_leader", OutcomeUnknown),
+        (503, "too_many_connections", ForwardToLeader),
+        (401, "unauthorized", AccessDenied),
+    ],
+)
+def test_an_error_that_names_no_node_counts_only_if_a_node_would_send_it_so(status, code, error):
+    with pytest.raises(error):
+        Script(Reply(status, {}, reply(code=code).body)).put()
+
+
+@pytest.mark.parametrize(("status", "error"), [(404, ConfigError), (401, ConfigError), (429, ForwardToLeader)])
+def test_no_write_follows_a_probe_that_another_server_has_answered(status, error):
+    script = Script(written())
+    script.probe_reply = Reply(status, {}, b"<html>")
+    with pytest.raises(error):
+        script.put()
+    assert script.sent == []
+
+
+def test_a_gateway_may_allow_only_writes():
+    script = Script(written())
+    script.probe_reply = Reply(403, {}, b"<html>")
+    assert script.put()
+
+
+def later(answer, retry_after):
+    headers = {"retry-after": retry_after, "date": "Sun, 06 Nov 1994 08:49:37 GMT"}
+    return Reply(answer.status, answer.headers | headers, answer.body)
+
+
+BUSY = Reply(429, {}, b"<html>")
+
+
+@pytest.mark.parametrize(
+    ("answer", "least_s"),
+    [
+        (later(BUSY, "3"), 3),
+        (later(BUSY, "Sun, 06 Nov 1994 08:49:41 GMT"), 4),
+        (later(BUSY, "9" * 5000), 60),
+        (later(BUSY, "soon"), 0),
+        (later(reply(503, code="overloaded"), "1"), 1),
+        (later(reply(503, code="no_leader"), "1"), 0),
+    ],
+)
+def test_a_retry_waits_as_long_as_it_is_asked_to(answer, least_s):
+    script = Script(answer, written(), hosts="a")
+    script.put(timeout_s=100)
+    assert least_s <= script.time < least_s + 0.1
+
+
+def test_retry_after_does_not_lengthen_a_call():
+    script = Script(later(BUSY, "60"), hosts="a")
+    with pytest.raises(OutcomeUnknown):
+        script.put(timeout_s=3)
+    assert (script.hosts, script.time <= 3) == ("aa", True)
+
+
+def test_retry_after_holds_back_only_its_endpoint():
+    script = Script(later(BUSY, "60"), DOWN, DOWN, DOWN, written(), hosts="ab")
+    script.put()
+    assert (script.hosts, script.time < 1) == ("abbbb", True)
 
 
 def test_a_refused_retry_does_not_deny_the_first_attempt():

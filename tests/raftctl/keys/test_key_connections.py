@@ -368,7 +368,7 @@ sent = []
 def send(_transport, attempt, _waiting):
     sent.append(attempt.method)
     if attempt.method == "PATCH" and FAILS:
-        return Reply(503, {"x-raft-node": "1"}, b'{"code": "no_leader"}')
+        return Reply(503, {"x-raft-node": "1"}, b"{}")
     return Reply(200, {"x-raft-node": "1"}, json.dumps({"log_id": LOG_ID, "revision": 7}).encode())
 
 Transport.send = send

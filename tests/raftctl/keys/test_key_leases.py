@@ -21,7 +21,7 @@ from raftctl.keys import AsyncKeys, ForwardToLeader, Keys, LockBusy, LockLost, P
 from raftctl.keys.tasks import AsyncioDriver
 from raftctl.keys.threads import ThreadDriver
 from tests.polling import until, wait_until
-from tests.raftctl.fake_cluster import log_id
+from tests.raftctl.fake_cluster import log_id, with_type
 
 URLS = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
 HOUR = 3600
@@ -46,7 +46,9 @@ class Model:
     def reply(self, status, body=None, **fields):
         headers = {"x-raft-cluster": self.cluster, "x-raft-node": "1", "etag": f'"{self.revision}"'}
         headers["content-type"] = "application/json" if status < 400 else "application/problem+json"
-        return Reply(status, headers, body or json.dumps({"detail": "as planned", "status": status, **fields}).encode())
+        return Reply(
+            status, headers, body or json.dumps(with_type({"detail": "as planned", "status": status, **fields})).encode()
+        )
 
     def apply(self, attempt):
         headers = attempt.headers

@@ -307,4 +307,4 @@ def test_a_batch_that_a_proxy_finds_too_large_is_halved(cluster, raftctl, four_k
 
 def test_one_key_that_a_proxy_finds_too_large_names_its_limit(cluster, raftctl, four_keys):
     cluster.answers("/v1/kv", *[httpx.Response(413, text="<h1>nginx</h1>")] * 3)
-    assert "client_max_body_size" in raftctl(f"kv import {four_keys} --yes -o json", code=2).error["hint"]
+    assert "client_max_body_size" in raftctl(f"kv import {four_keys} --yes -o json", code=7).error["hint"]

@@ -170,12 +170,12 @@ def test_whether_another_server_has_handed_a_write_on_is_not_known(cluster, raft
     assert advised(error) == ["raftctl context list", "raftctl kv get colour"]
 
 
-@pytest.mark.parametrize("status", [500, 502, 503, 504])
+@pytest.mark.parametrize("status", [404, 500, 502, 503, 504])
 @pytest.mark.parametrize(("line", "method"), [("kv put colour blue", "PUT"), ("kv delete colour", "DELETE")])
 def test_a_write_that_a_proxy_gave_up_may_have_been_carried_out(cluster, raftctl, line, method, status):
     raftctl("nodes")  # before the first answers, the fastest node is asked
     cluster.keys[b"colour"] = (b"red", 7)
-    cluster.answers("/v1/kv/colour", *[httpx.Response(status, html="<html>Bad Gateway</html>")] * 9, method=method)
+    cluster.answers("/v1/kv/colour", *[httpx.Response(status, json={"code": "unavailable"})] * 9, method=method)
     error = raftctl(f"{line} --timeout 0 -o json", code=7).error
     assert (error["code"], mentions(error["message"], url(3), method, status)) == ("unclear_answer", True)
     assert advised(error) == ["raftctl context list", "raftctl kv get colour"]
