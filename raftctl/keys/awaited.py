@@ -7,15 +7,18 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager
 from typing import Self
 
+from msgspec import UNSET, UnsetType
+
 from raftctl.keys.awaited_blocks import AsyncLock, locked
 from raftctl.keys.base import BaseKeys
+from raftctl.keys.batches import encode_batch
 from raftctl.keys.blocks import AsyncBlock, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Update
 from raftctl.keys.retries import Call
 from raftctl.keys.slots import acquire_slot, read_pages
 from raftctl.keys.tasks import AsyncioDriver
-from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds, collect_operations
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds
 
 
 class AsyncKeys(BaseKeys):
@@ -57,7 +60,7 @@ class AsyncKeys(BaseKeys):
         key: str | bytes,
         value: str | bytes,
         *,
-        if_revision: int | None = None,
+        if_revision: int | UnsetType | None = UNSET,
         if_absent: bool = False,
         ttl_s: float | None = None,
         timeout_s: float | None = None,
@@ -67,7 +70,7 @@ class AsyncKeys(BaseKeys):
         Args:
             key: The key, of up to 1,024 bytes.
             value: The value, of up to 1 MiB.
-            if_revision: Write only if the key has this revision. None means no condition; for a new key, pass `if_absent`.
+            if_revision: Write only if the key has this revision. With None, the key must be absent.
             if_absent: Write only if the key does not exist.
             ttl_s: Delete the key after this time, from 1 s to 24 h. Without it, the key is permanent.
             timeout_s: Replaces the client's timeout.
@@ -85,12 +88,14 @@ class AsyncKeys(BaseKeys):
                     as_bytes(key), as_bytes(value, "value"), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
                 )
 
-    async def delete(self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None) -> None:
+    async def delete(
+        self, key: str | bytes, *, if_revision: int | UnsetType | None = UNSET, timeout_s: float | None = None
+    ) -> None:
         """Delete a key. Without a condition, a key that does not exist is no error.
 
         Args:
             key: The key.
-            if_revision: Delete only if the key has this revision. None means no condition.
+            if_revision: Delete only if the key has this revision. With None, the key must be absent.
             timeout_s: Replaces the client's timeout.
 
         Raises:
@@ -105,7 +110,7 @@ class AsyncKeys(BaseKeys):
         """Carry out all operations or none.
 
         Args:
-            operations: From 1 to 4,096 operations.
+            operations: From 1 to 4,096 operations, of up to 8 MiB in base64.
             timeout_s: Replaces the client's timeout.
 
         Returns:
@@ -115,10 +120,10 @@ class AsyncKeys(BaseKeys):
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
             OutcomeUnknown: The batch may have taken effect.
         """
-        operations = collect_operations(operations)
         with public_errors():
+            batch = encode_batch(operations)
             async with self._acquire_slot(timeout_s) as call:
-                return await self._store.batch(operations, call)
+                return await self._store.batch(batch, call)
 
     def follow(self, prefix: str | bytes, *, outage_s: float = math.inf) -> AsyncIterator[Update]:
         """Return an iterator over the keys that begin with a prefix. It can go on after an error or a cancellation.

@@ -8,14 +8,17 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from typing import Self
 
+from msgspec import UNSET, UnsetType
+
 from raftctl.keys.base import BaseKeys
+from raftctl.keys.batches import encode_batch
 from raftctl.keys.blocks import AsyncBlock, Lock, locked, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Updates
 from raftctl.keys.retries import Call
 from raftctl.keys.slots import acquire_slot, read_pages
 from raftctl.keys.threads import ThreadDriver, entered, iterate, run
-from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds, collect_operations
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds
 
 
 class Keys(BaseKeys):
@@ -71,7 +74,7 @@ class Keys(BaseKeys):
         key: str | bytes,
         value: str | bytes,
         *,
-        if_revision: int | None = None,
+        if_revision: int | UnsetType | None = UNSET,
         if_absent: bool = False,
         ttl_s: float | None = None,
         timeout_s: float | None = None,
@@ -81,7 +84,7 @@ class Keys(BaseKeys):
         Args:
             key: The key, of up to 1,024 bytes.
             value: The value, of up to 1 MiB.
-            if_revision: Write only if the key has this revision. None means no condition; for a new key, pass `if_absent`.
+            if_revision: Write only if the key has this revision. With None, the key must be absent.
             if_absent: Write only if the key does not exist.
             ttl_s: Delete the key after this time, from 1 s to 24 h. Without it, the key is permanent.
             timeout_s: Replaces the client's timeout.
@@ -100,12 +103,14 @@ class Keys(BaseKeys):
                 )
             )
 
-    def delete(self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None) -> None:
+    def delete(
+        self, key: str | bytes, *, if_revision: int | UnsetType | None = UNSET, timeout_s: float | None = None
+    ) -> None:
         """Delete a key. Without a condition, a key that does not exist is no error.
 
         Args:
             key: The key.
-            if_revision: Delete only if the key has this revision. None means no condition.
+            if_revision: Delete only if the key has this revision. With None, the key must be absent.
             timeout_s: Replaces the client's timeout.
 
         Raises:
@@ -119,7 +124,7 @@ class Keys(BaseKeys):
         """Carry out all operations or none.
 
         Args:
-            operations: From 1 to 4,096 operations.
+            operations: From 1 to 4,096 operations, of up to 8 MiB in base64.
             timeout_s: Replaces the client's timeout.
 
         Returns:
@@ -129,9 +134,10 @@ class Keys(BaseKeys):
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
             OutcomeUnknown: The batch may have taken effect.
         """
-        operations = collect_operations(operations)
-        with public_errors(), self._acquire_slot(timeout_s) as call:
-            return run(self._store.batch(operations, call))
+        with public_errors():
+            batch = encode_batch(operations)
+            with self._acquire_slot(timeout_s) as call:
+                return run(self._store.batch(batch, call))
 
     def follow(self, prefix: str | bytes, *, outage_s: float = math.inf) -> Updates:
         """Return an iterator over the keys that begin with a prefix: at first as they are, and then after each change.

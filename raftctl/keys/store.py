@@ -6,13 +6,13 @@ Source: docs/clients.md.
 from __future__ import annotations
 
 import copy
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Final
 from urllib.parse import urlencode
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S
 from raftctl.client.http_types import Reply
@@ -20,15 +20,13 @@ from raftctl.client.key_protocol import condition, decode_value, duration, escap
 from raftctl.client.replies import code_of, key_page, not_an_endpoint, require_endpoint, require_success
 from raftctl.cluster.models import ChangeList, KeyPage, Value, WriteReply
 from raftctl.errors import CtlError, usage
+from raftctl.keys.batches import Batch
 from raftctl.keys.calls import Caller, Request
 from raftctl.keys.retries import Call
-from raftctl.keys.values import Check, Delete, Put, as_bytes, check_seconds
+from raftctl.keys.values import check_key, check_seconds, check_value
 
 PAGE_KEYS = 5000
 """Few enough that decoding a page does not hold up an event loop."""
-_KEY_BYTES_MAX: Final = 1024
-_VALUE_BYTES_MAX: Final = 1024 * 1024
-_BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
 class Store:
@@ -84,30 +82,27 @@ class Store:
         value: bytes,
         call: Call,
         *,
-        revision: int | None = None,
+        revision: int | UnsetType | None = UNSET,
         create: bool = False,
         ttl_s: float | None = None,
     ) -> int:
-        """Write a key, and return its revision."""
-        if create and revision is not None:
+        """Write a key, and return its revision. A `revision` of None requires the key to be absent, as `create` does."""
+        if create and isinstance(revision, int):
             raise usage("a key cannot both be absent and have a revision", "pass either if_absent or if_revision")
-        _check_size("value", value, _VALUE_BYTES_MAX)
+        check_value(value)
         headers = _condition(revision, create=create)
         return await self._caller.ask(
             Request("PUT", _write_path(key, ttl_s), _revision, headers, value, is_write=True, key=key), call
         )
 
-    async def delete(self, key: bytes, call: Call, *, revision: int | None = None) -> None:
+    async def delete(self, key: bytes, call: Call, *, revision: int | UnsetType | None = UNSET) -> None:
         request = Request("DELETE", _write_path(key), _revision, _condition(revision), is_write=True, key=key)
         await self._caller.ask(request, call)
 
-    async def batch(self, operations: Sequence[Put | Delete | Check], call: Call) -> int:
+    async def batch(self, batch: Batch, call: Call) -> int:
         """Carry out all operations or none, and return their revision."""
-        body = msgspec.json.encode({"ops": [_encoded(operation) for operation in operations]})
-        _check_size("encoded batch", body, _BATCH_BYTES_MAX)
         headers = {"content-type": "application/json"}
-        key = as_bytes(operations[0].key)[:_KEY_BYTES_MAX] if operations else b""  # the node refuses an invalid batch
-        request = Request("POST", "/v1/kv?forward=proxy", _revision, headers, body, is_write=True, key=key)
+        request = Request("POST", "/v1/kv?forward=proxy", _revision, headers, batch.body, is_write=True, key=batch.key)
         return await self._caller.ask(request, call)
 
     async def renew(self, key: bytes, call: Call, *, revision: int, ttl_s: float) -> None:
@@ -147,16 +142,8 @@ class Store:
             yield page
 
 
-def _check_size(what: str, body: bytes, bytes_max: int) -> None:
-    """Refuse a body here, because a node may close the connection on it, which would look like an unknown outcome."""
-    if len(body) > bytes_max:
-        raise CtlError("too_large", f"the {what} has {len(body)} bytes; at most {bytes_max} are allowed", hint="split it")
-
-
 def _path(key: bytes) -> str:
-    if not 0 < len(key) <= _KEY_BYTES_MAX:
-        raise usage(f"the key has {len(key)} bytes, but it must have from 1 to {_KEY_BYTES_MAX}")
-    return f"/v1/kv/{escaped(key)}"
+    return f"/v1/kv/{escaped(check_key(key))}"
 
 
 def _write_path(key: bytes, ttl_s: float | None = None) -> str:
@@ -169,23 +156,13 @@ def _write_path(key: bytes, ttl_s: float | None = None) -> str:
 
 
 def _condition(revision: object, *, create: bool = False) -> dict[str, str]:
-    if revision is not None and not isinstance(revision, int):
+    if revision is UNSET or revision is None:
+        return condition(None, create=create or revision is None)
+    if not isinstance(revision, int):
         raise TypeError(f"if_revision must be an int, not {type(revision).__name__}")
-    if revision is not None and revision < 1:
+    if revision < 1:
         raise usage(f"the revision is {revision}, but revisions begin at 1", "to create a key, pass if_absent=True")
     return condition(revision, create=create)
-
-
-def _encoded(operation: object) -> dict[str, object]:
-    match operation:
-        case Put(key, value):
-            return {"op": "put", "key_base64": as_bytes(key), "value_base64": as_bytes(value, "value")}
-        case Delete(key):
-            return {"op": "delete", "key_base64": as_bytes(key)}
-        case Check(key, revision):
-            return {"op": "check", "key_base64": as_bytes(key), "revision": revision}
-        case _:
-            raise TypeError(f"a batch takes Put, Delete and Check, not {type(operation).__name__}")
 
 
 def _value(reply: Reply, url: str) -> Value | None:

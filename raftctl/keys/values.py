@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from numbers import Number
+from typing import Final
+
+from raftctl.errors import CtlError, usage
+
+KEY_BYTES_MAX: Final = 1024
+VALUE_BYTES_MAX: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,11 +73,19 @@ def as_bytes(given: str | bytes, name: str = "key") -> bytes:
     raise TypeError(f"{name} must be str or bytes, not {type(given).__name__}")
 
 
-def collect_operations(operations: Iterable[Put | Delete | Check]) -> list[Put | Delete | Check]:
-    """Return the operations of a batch. Call this before the batch takes a slot, because a generator may make calls."""
-    if isinstance(operations, Put | Delete | Check):
-        raise TypeError(f"operations must be a list, not {type(operations).__name__}")
-    return list(operations)
+def check_key(key: bytes) -> bytes:
+    """Return a key, or raise a usage error if its size is not allowed."""
+    if not 0 < len(key) <= KEY_BYTES_MAX:
+        raise usage(f"the key has {len(key)} bytes, but it must have from 1 to {KEY_BYTES_MAX}")
+    return key
+
+
+def check_value(value: bytes) -> bytes:
+    """Return a value, or refuse it. A node may close the connection on a large one, which looks like an unknown outcome."""
+    if len(value) > VALUE_BYTES_MAX:
+        message = f"the value has {len(value)} bytes; at most {VALUE_BYTES_MAX} are allowed"
+        raise CtlError("too_large", message, hint="split it")
+    return value
 
 
 def check_seconds(name: str, given: object) -> None:

@@ -19,8 +19,9 @@ from raftctl.keys import (
     PreconditionFailed,
     Refused,
     Rejected,
+    batches,
+    values,
 )
-from raftctl.keys import store as limits
 from raftctl.keys.calls import Caller
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.errors import public_errors
@@ -379,5 +380,5 @@ def test_a_token_that_is_replaced_during_a_request_is_no_error(tmp_path):
 
 
 def test_the_limits_are_those_of_a_node():
-    ours = limits._KEY_BYTES_MAX, limits._VALUE_BYTES_MAX, limits._BATCH_BYTES_MAX
-    assert ours == (kv.KEY_BYTES_MAX, kv.VALUE_BYTES_MAX, kv.OPERATIONS_BODY_BYTES_MAX)
+    ours = values.KEY_BYTES_MAX, values.VALUE_BYTES_MAX, batches.BATCH_BYTES_MAX, batches.OPERATIONS_MAX
+    assert ours == (kv.KEY_BYTES_MAX, kv.VALUE_BYTES_MAX, kv.OPERATIONS_BODY_BYTES_MAX, kv.OPERATIONS_MAX)

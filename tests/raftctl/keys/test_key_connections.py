@@ -112,6 +112,26 @@ def tls_of(authority, clients=ssl.CERT_OPTIONAL):
 
 
 @pytest.mark.slow
+async def test_the_revision_none_holds_for_an_absent_key(kind, node_url):
+    keys = kind(node_url)
+    await do(keys.delete, "k", if_revision=None)
+    revision = await do(keys.put, "k", "v", if_revision=None)
+    assert await do(keys.get, "k") == Item("k", b"v", revision)
+
+
+@pytest.mark.parametrize(
+    ("operation", "count"),
+    [(Delete("k"), 4097), (Put("k", bytes(2**20)), 6), (Put("k", bytes(2**20 + 1)), 1), (Check("k" * 1025, 1), 1)],
+    ids=["operations", "bytes", "value", "key"],
+)
+async def test_a_batch_is_refused_at_the_operation_that_exceeds_a_limit(kind, operation, count):
+    operations = iter([operation] * (count + 1))
+    with pytest.raises(Rejected):
+        await do(kind("http://127.0.0.1:1").batch, operations)
+    assert len([*operations]) == 1
+
+
+@pytest.mark.slow
 async def test_conditions(kind, node_url):
     keys = kind(node_url)
     first = await do(keys.put, "k", "é", if_absent=True)
@@ -120,7 +140,9 @@ async def test_conditions(kind, node_url):
     for method, arguments, options in [
         (keys.put, ("k", "v"), {"if_absent": True}),
         (keys.put, ("k", "v"), {"if_revision": first}),
+        (keys.put, ("k", "v"), {"if_revision": None}),
         (keys.delete, ("k",), {"if_revision": first}),
+        (keys.delete, ("k",), {"if_revision": None}),
         (keys.batch, ([Check("k", None), Delete("k")],), {}),
     ]:
         with pytest.raises(PreconditionFailed):
