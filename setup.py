@@ -63,6 +63,7 @@ COMPILED = (
     "raft_engine/kv/plain_puts.py",
     "raft_engine/management/http/fast_*.py",
     "raft_engine/management/routes/kv_operations.py",
+    "raft_engine/management/write_routing.py",
     "raft_engine/runtime/apply_worker.py",
     "raft_engine/runtime/batching.py",
     "raft_engine/runtime/busy_polling.py",

@@ -78,28 +78,29 @@ class Replies:
         if type(result) is Applied and not result.duplicate and request.method == "PUT":
             self._requests[_PUT_DONE] += 1
             revision = str(result.revision).encode()
-            return b"".join([self._write_reply_prefix(result, len(revision)), revision, _REVISION, revision, b"}"])
+            applied = self.context.node.store.last_applied
+            digits = len(revision)
+            if applied is not self._prefix_applied or result.term != self._prefix_term or digits != self._prefix_digits:
+                self._cache_write_prefix(result, applied, digits)
+            return b"".join([self._cached_write_prefix, revision, _REVISION, revision, b"}"])
         try:
             return self.encode_reply(request.method, written_reply(outcome, request.head.repeat_key))
         except ProblemError as problem:
             return self.encode_problem(request.method, problem)
 
-    def _write_reply_prefix(self, result: Applied, digits: int) -> bytes:
-        """Return the reply to a write up to its log index, which has `digits` digits.
+    def _cache_write_prefix(self, result: Applied, applied: LogId, digits: int) -> None:
+        """Keep the reply to a write up to its log index, which has `digits` digits.
 
         The body ends with that index twice, as `index` and as `revision`, and the caller appends that end. The prefix
         depends on the index only through Content-Length, that is, through `digits`. So the writes of one applied batch
         can share a cached prefix.
         """
-        applied = self.context.node.store.last_applied
-        if applied is not self._prefix_applied or result.term != self._prefix_term or digits != self._prefix_digits:
-            body_start = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
-            length = len(body_start) + digits + len(_REVISION) + digits + 1  # the last byte is the closing brace
-            self._cached_write_prefix = _WRITE_PREFIX % (self._ok_reply_prefix(), applied.index, length, body_start)
-            self._prefix_applied = applied
-            self._prefix_term = result.term
-            self._prefix_digits = digits
-        return self._cached_write_prefix
+        body_start = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
+        length = len(body_start) + digits + len(_REVISION) + digits + 1  # the last byte is the closing brace
+        self._cached_write_prefix = _WRITE_PREFIX % (self._ok_reply_prefix(), applied.index, length, body_start)
+        self._prefix_applied = applied
+        self._prefix_term = result.term
+        self._prefix_digits = digits
 
     def encode_read_reply(self, key: bytes, is_next: bool) -> bytes:
         """Return the reply to a read that may be served now. The result is `DEFERRED` if the value is

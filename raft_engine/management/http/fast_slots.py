@@ -19,6 +19,7 @@ from raft_engine.management.protocol.request_response import (
 )
 from raft_engine.management.request_state import STATE_KEY, RequestState
 from raft_engine.management.routes.kv_replies import check_has_data, write_timed_out
+from raft_engine.management.write_routing import FORWARD, route_write
 from raft_engine.store_access.forwarded_keys import KeyForwarder, needs_leader
 from raft_engine.store_access.reserve import Reserve
 from raft_engine.store_access.store_reads import check_can_apply, prefetch
@@ -104,8 +105,7 @@ class Slot:
 
         - A stale read is answered from the store, without asking the engine.
         - Any other read waits for the engine, which calls `on_read_outcome`.
-        - A write goes to the leader, if the request or the node's setting asks for that, and another node leads.
-        - Any other write goes to the engine, which calls `on_write_outcome`.
+        - A write normally goes to the engine, which calls `on_write_outcome`. `route_write` decides on the exceptions.
         """
         context = self.replies.context
         data = request.command  # None for a read
@@ -128,20 +128,12 @@ class Slot:
                 return
 
             self.write_bytes = len(data)
+            forwarder = None
             if (node.forwards_writes or request.query.wants_proxy) and (forwarder := node.forwarder) is not None:
                 self.forwardable_write = data  # `on_write_outcome` may still have to forward it
-                if forwarder.has_other_leader:
-                    context.raft()  # a failed engine must not forward
-                    self.task = asyncio.create_task(self._forward(forwarder, data))
-                    return
-
-            reserve = node.reserve
-            if reserve is not None:
-                reserve.credit_bytes -= self.write_bytes  # as in `admits`, which saves the call
-                if reserve.credit_bytes < 0 and not reserve.admits(data):
-                    check_can_apply(context.raft(), node.store, data)
-                    self.task = asyncio.create_task(self._write_if_admitted(raft, reserve, data))
-                    return
+            if step := route_write(data, forwarder, node.reserve):  # anything but `SUBMIT`
+                self._begin_task(step, data)
+                return
 
             ticket = raft._write_unchecked(data, self.on_write_outcome)  # noqa: SLF001 (not for applications)
             if ticket is None:
@@ -152,6 +144,19 @@ class Slot:
             self.ticket = ticket
         except Exception as error:  # noqa: BLE001 (everything has an answer)
             self._reply(self.replies.encode_not_accepted(self.method, error))
+
+    def _begin_task(self, step: int, data: bytes) -> None:
+        """Begin a write that has to wait for the leader or for the reserve."""
+        context = self.replies.context
+        node = context.node
+        raft = context.raft()  # raises if the engine has failed, which must not forward either
+        if step == FORWARD:
+            assert node.forwarder is not None
+            self.task = asyncio.create_task(self._forward(node.forwarder, data))
+        else:
+            assert node.reserve is not None
+            check_can_apply(raft, node.store, data)
+            self.task = asyncio.create_task(self._write_if_admitted(raft, node.reserve, data))
 
     def _read_stale(self) -> None:
         context = self.replies.context

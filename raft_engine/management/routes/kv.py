@@ -103,6 +103,7 @@ from raft_engine.management.routes.kv_table import (
     WRITE_QUERY,
 )
 from raft_engine.management.watchers import Selection
+from raft_engine.management.write_routing import ASK_RESERVE, FORWARD, route_write
 from raft_engine.runtime.yielding import Turns
 from raft_engine.store_access.forwarded_keys import needs_leader
 from raft_engine.store_access.store_reads import check_absence_is_proved, check_can_apply, prefetch, read_off_loop
@@ -464,12 +465,14 @@ class KeyValueRoutes:
         load = self._context.loads[state.credential]  # a refused write adds the name too, as on the fast path
         raft = self._context.raft()
         forwarder = self._context.node.forwarder if state.forwards else None
-        if forwarder is not None and forwarder.has_other_leader:
+        step = route_write(data, forwarder, self._context.node.reserve)
+        if step == FORWARD:
+            assert forwarder is not None
             outcome = await forwarder.outcome_of(data, timeout_s)
         else:
             now = asyncio.get_running_loop().time
             deadline = now() + timeout_s
-            outcome = await self._write_here(raft, data, timeout_s)
+            outcome = await self._write_here(raft, data, timeout_s, asks_reserve=step == ASK_RESERVE)
             if forwarder is not None and needs_leader(outcome):
                 outcome = await forwarder.outcome_of(data, deadline - now())
         if isinstance(outcome, Refusal):
@@ -480,12 +483,15 @@ class KeyValueRoutes:
         load.written_bytes += len(data)
         return outcome
 
-    async def _write_here(self, raft: Raft, data: bytes, timeout_s: float) -> WriteOutcome | Refusal | None:
+    async def _write_here(
+        self, raft: Raft, data: bytes, timeout_s: float, *, asks_reserve: bool
+    ) -> WriteOutcome | Refusal | None:
         """Return this node's answer to a write, or None if the time ran out."""
         if self._context.node.has_store:
             check_can_apply(raft, self._context.node.store, data)
-            reserve = self._context.node.reserve
-            if reserve is not None and not reserve.admits(data):
+            if asks_reserve:
+                reserve = self._context.node.reserve
+                assert reserve is not None
                 now = asyncio.get_running_loop().time
                 begun = now()
                 if (answer := await reserve.admit(data, timeout_s)) is not None:
