@@ -5,14 +5,18 @@ from __future__ import annotations
 import shutil
 import signal
 import subprocess
+import sys
 from functools import partial
 
 import pytest
 
+from raft_engine import __version__
 from tests.acceptance import forked
 from tests.acceptance.cluster import CALM, Load, missing
 from tests.acceptance.deployed import Deployed, write_wheels
 from tests.acceptance.faulty_raftctl import plant
+from tests.acceptance.releases import RELEASED, source_of
+from tests.samples import commands, sections
 
 pytestmark = pytest.mark.full
 
@@ -270,3 +274,29 @@ def test_a_node_that_a_recovery_has_lost_is_not_taken_for_a_removed_one(machines
     machines.raftctl("kv", "put", "key", "value")
     machines.config.unlink()
     assert machines.apply().data["applied"] == [1, 2]
+
+
+@pytest.mark.parametrize("version", ["0.5.0", "0.8.0"])  # the first and the last older release with `cluster apply`
+def test_an_older_cluster_is_upgraded_only_once_its_services_have_stopped(machines, tmp_path, version):
+    older, here = source_of(RELEASED[version], tmp_path), machines.directory
+    write_wheels(here / "older", version=version, first=f"export PYTHONPATH={older}")
+
+    def type_line(line, **variables):
+        variables = machines.environment(**variables)
+        done = subprocess.run(["sh", "-ec", line], cwd=here, env=variables, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+
+    machines.describe()
+    type_line(f"{sys.executable} -m raftctl cluster apply --package older --backups-on 1 --yes", PYTHONPATH=str(older))
+    with Load(machines, "load/") as load:
+        load.more(50)
+    assert "upgrade.md#older-releases" in machines.apply("--package", "wheels", code=5).stderr
+    assert {node.status()["version"] for node in machines} == {version}
+
+    stopping, applying, *_ = commands(sections("upgrade.md")["Older releases"])
+    type_line(stopping.replace("10.0.0.", machines.network))
+    result = machines.raftctl(*applying.split()[1:], "--yes", "-o", "json").data
+    assert (result["applied"], result["formed"]) == ([1, 2, 3], False)
+    assert {node.status()["version"] for node in machines} == {__version__}
+    assert [missing(load, node) for node in machines] == [[], [], []]
+    assert accepts(machines[1], machines[1].config.with_name("backup.token"))

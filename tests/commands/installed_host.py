@@ -70,7 +70,7 @@ class Host:
                 if isinstance(value, Path):
                     monkeypatch.setattr(module, name, self.root / value.relative_to("/"))
         self.folder, self.directory = describe(directory)
-        self.use("0.5.0")
+        self.use("0.10.0")
         monkeypatch.setattr(sysconfig, "get_path", lambda _name: str(self.environment))
         monkeypatch.setattr(subprocess, "run", self._run)
 

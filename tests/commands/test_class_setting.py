@@ -167,7 +167,6 @@ def host(tmp_path, monkeypatch, capsys, select):
     """A running member that serves `Shop`."""
     run_once(select(SHOP))
     host = Host(tmp_path, monkeypatch, capsys)
-    host.use("0.7.0")
     append(host.directory / "node.toml", section(SHOP))
     host.install()
     shutil.copytree(tmp_path / "data", host.data, dirs_exist_ok=True)
@@ -197,14 +196,11 @@ def test_a_wrong_class_on_the_machine_is_reported_and_blocks_no_token(host):
     assert ("has the data of" in problem, str(line) in (host.etc / "tokens").read_text()) == (True, True)
 
 
-def test_a_downgrade_needs_the_option_in_the_unit(host):
-    host.use("0.6.0")
+def test_the_option_in_the_unit_can_replace_the_setting(host):
     host.edit(section(SHOP), "")
-    with pytest.raises(InstallError, match="ExecStart"):
-        host.deliver(switches=True)
     host.exec_start = f"{{ argv[]=raft-engine serve --state-machine {SHOP} ; }}"
     host.deliver(switches=True)
-    assert host.version == "0.6.0"
+    assert "state_machine.class" not in host.settings
 
 
 @pytest.mark.parametrize("has_dependencies", [True, False])

@@ -325,9 +325,9 @@ def test_a_new_version_replaces_only_unedited_units(host):
     host.install()
     units = host.root / "etc/systemd/system"
     append(units / "raft-backup.timer", "# ours")
-    host.use("0.6.0")
+    host.use("0.11.0")
     assert host.install()["needs_restart"]
-    assert [(units / name).read_text().split()[-1] for name in (SERVICE, "raft-backup.timer")] == ["0.6.0", "ours"]
+    assert [(units / name).read_text().split()[-1] for name in (SERVICE, "raft-backup.timer")] == ["0.11.0", "ours"]
 
 
 @pytest.mark.slow
@@ -346,7 +346,7 @@ def test_a_drop_in_of_the_backup_unit_outlasts_an_upgrade_and_is_reported(host):
     drop_in = host.root / "etc/systemd/system/raft-backup.service.d/restic.conf"
     drop_in.parent.mkdir()
     drop_in.write_text("[Service]")
-    host.use("0.6.0")
+    host.use("0.11.0")
     host.install()
     assert (drop_in.read_text(), host.ask(dry_run=True).backup_drop_ins) == ("[Service]", ["restic.conf"])
 

@@ -37,8 +37,11 @@ def apply(host, who, value, **fields):
 
 def test_the_plan_has_the_old_and_the_new_values(host):
     apply(host, "ann", 2)
-    host.use("0.5.1")
-    assert apply(host, "ann", 3, dry_run=True, switches=False).at_restart == [f"set {NAME}: 2 → 3", "upgrade: 0.5.0 → 0.5.1"]
+    host.use("0.10.1")
+    assert apply(host, "ann", 3, dry_run=True, switches=False).at_restart == [
+        f"set {NAME}: 2 → 3",
+        "upgrade: 0.10.0 → 0.10.1",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -90,7 +93,7 @@ def test_a_change_after_the_plan_is_not_overwritten(host, change):
     host.deliver()
     files, environment, plan = files_of(host.folder, 1), host.environment, host.deliver(dry_run=True)
     if change == "software":
-        host.use("0.5.1")
+        host.use("0.10.1")
     if change == "revocation":
         host.folder.change_tokens(revoke=[line])
     apply(host, "ann", 2 if "setting" in change else None, switches="pending" not in change)
@@ -101,11 +104,11 @@ def test_a_change_after_the_plan_is_not_overwritten(host, change):
 
 
 def test_the_steps_of_a_plan_may_be_repeated(host):
-    host.use("0.5.1")
+    host.use("0.10.1")
     approved = apply(host, "ann", 2, dry_run=True).replaces
     for switches in (False, False, True, True):
         apply(host, "ann", 2, approved=approved, switches=switches)
-    assert (host.settings[NAME], host.version) == (2, "0.5.1")
+    assert (host.settings[NAME], host.version) == (2, "0.10.1")
 
 
 def test_the_value_of_a_killed_installation_is_not_kept_as_an_edit(host, monkeypatch):

@@ -28,7 +28,7 @@ def host(tmp_path, monkeypatch, capsys):
 def switch(host):
     """Give the node a new setting and version, as before its restart."""
     append(host.directory / "node.toml", TUNING)
-    host.use("0.6.0")
+    host.use("0.11.0")
     host.deliver()
     host.ask(switches=True)
 
@@ -64,8 +64,8 @@ def test_a_rollback_restores_settings_and_software_but_no_access(host):
     switch(host)
     host.systemctl("stop")
     assert host.ask(rolls_back=True).problems == []
-    assert (host.version, host.is_running, host.settings.keys() & {NAME, "tls.accept_expired"}) == ("0.5.0", True, set())
-    assert (host.root / "etc/systemd/system" / SERVICE).read_text().endswith("# 0.5.0\n")
+    assert (host.version, host.is_running, host.settings.keys() & {NAME, "tls.accept_expired"}) == ("0.10.0", True, set())
+    assert (host.root / "etc/systemd/system" / SERVICE).read_text().endswith("# 0.10.0\n")
     assert str(line) not in (host.etc / "tokens").read_text()
     assert NAME in str(host.deliver().at_restart)
 
@@ -77,7 +77,7 @@ def test_a_start_does_not_end_the_rollback_of_an_earlier_change(host):
     host.deliver(starts=True)
     assert host.ask(dry_run=True).can_roll_back
     host.ask(rolls_back=True)
-    assert (host.version, NAME in host.settings) == ("0.5.0", False)
+    assert (host.version, NAME in host.settings) == ("0.10.0", False)
 
 
 @pytest.mark.slow
@@ -114,7 +114,7 @@ def test_a_rollback_stops_no_working_node(host, is_restarted):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("inspected", "version"),
-    [({"problems": []}, "0.5.0"), ({"problems": [{"kind": "newer_format"}]}, "0.6.0"), (None, "0.6.0")],
+    [({"problems": []}, "0.10.0"), ({"problems": [{"kind": "newer_format"}]}, "0.11.0"), (None, "0.11.0")],
 )
 def test_software_that_has_opened_the_data_goes_only_if_the_previous_one_reads_it(host, inspected, version):
     switch(host)
@@ -122,7 +122,7 @@ def test_software_that_has_opened_the_data_goes_only_if_the_previous_one_reads_i
     host.systemctl("stop")
     host.inspected = inspected
     problems = host.ask(rolls_back=True).problems
-    assert (host.version, bool(problems), NAME in host.settings) == (version, version == "0.6.0", False)
+    assert (host.version, bool(problems), NAME in host.settings) == (version, version == "0.11.0", False)
 
 
 @pytest.mark.slow
@@ -140,7 +140,7 @@ def test_a_stopped_node_that_fails_with_a_setting_runs_without_it_and_names_its_
 @pytest.mark.parametrize("point", range(1, 15))
 def test_a_killed_switch_or_rollback_leaves_no_setting_behind(host, monkeypatch, point):
     append(host.directory / "node.toml", TUNING)
-    host.use("0.6.0")
+    host.use("0.11.0")
     host.deliver()
     numbers = itertools.count(1)
 
@@ -157,8 +157,8 @@ def test_a_killed_switch_or_rollback_leaves_no_setting_behind(host, monkeypatch,
     with pytest.raises(SystemExit):
         there_and_back()
     host.ask(rolls_back=True)
-    assert (host.version, NAME in host.settings, host.deliver().kept) == ("0.5.0", False, [])
-    assert {path.resolve().parents[1].name for path in host.root.glob("usr/local/bin/raft*")} == {"raft-0.5.0"}
+    assert (host.version, NAME in host.settings, host.deliver().kept) == ("0.10.0", False, [])
+    assert {path.resolve().parents[1].name for path in host.root.glob("usr/local/bin/raft*")} == {"raft-0.10.0"}
 
 
 def point_at_other_disk(host):

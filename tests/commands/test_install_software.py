@@ -17,9 +17,9 @@ DATABASE = {"part": "state_machine", "kind": "lost_entries", "path": "state-1.db
 
 @pytest.fixture
 def host(tmp_path, monkeypatch, capsys):
-    """A running member with version 0.5.1."""
+    """A running member with version 0.10.1."""
     host = Host(tmp_path, monkeypatch, capsys)
-    host.use("0.5.1")
+    host.use("0.10.1")
     (host.environment / "complete").touch()
     host.install()
     write_data(host.data)
@@ -27,11 +27,11 @@ def host(tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.5.1rc1", "0.5.0.post1", "0.4.0"])
+@pytest.mark.parametrize("version", ["0.10.1rc1", "0.10.0.post1", "0.9.0"])
 def test_an_earlier_version_is_named_and_gets_its_own_unit(host, version):
     host.use(version)
-    (warning,) = no_downgrade({1: host.deliver(switches=True)}, "orders")
-    assert (f"0.5.1 → {version}" in warning.measured, warning.verdict.refuses, host.version) == (True, False, version)
+    (warning,) = no_downgrade({1: host.deliver(switches=True)})
+    assert (f"0.10.1 → {version}" in warning.measured, warning.verdict.refuses, host.version) == (True, False, version)
     assert (host.root / "etc/systemd/system" / SERVICE).read_text().endswith(f"# {version}\n")
 
 
@@ -39,28 +39,28 @@ def test_an_earlier_version_is_named_and_gets_its_own_unit(host, version):
 @pytest.mark.parametrize("inspected", [{"problems": [{"kind": "newer_format"}]}, {"problems": [DATABASE]}, None])
 @pytest.mark.parametrize("step", ["dry_run", "switches"])
 def test_a_version_that_cannot_read_the_data_is_refused(host, inspected, step):
-    host.use("0.4.0")
+    host.use("0.9.0")
     host.inspected = inspected
-    with pytest.raises(InstallError, match=r"0\.4\.0 cannot"):
+    with pytest.raises(InstallError, match=r"0\.9\.0 cannot"):
         host.deliver(**{step: True})
-    assert host.version == "0.5.1"
+    assert host.version == "0.10.1"
 
 
 @pytest.mark.slow
 def test_damage_does_not_bar_the_way_back(host):
-    host.use("0.4.0")
+    host.use("0.9.0")
     host.inspected, host.damage = {"problems": [DATABASE]}, [DATABASE]
     host.deliver(switches=True)
-    assert host.version == "0.4.0"
+    assert host.version == "0.9.0"
 
 
 @pytest.mark.slow
 def test_broken_software_is_rebuilt_beside_the_running_node(host, monkeypatch):
     monkeypatch.setattr(software, "_build", lambda place, _request: shutil.copytree(host.environment, place))
     host.broken.add(host.environment)
-    assert (host.deliver(wheels=WHEELS).needs_restart, host.version) == (True, "0.5.1")
+    assert (host.deliver(wheels=WHEELS).needs_restart, host.version) == (True, "0.10.1")
     host.ask(switches=True)
-    assert (host.version, host.deliver(wheels=WHEELS).changes) == ("0.5.1-rebuilt", [])
+    assert (host.version, host.deliver(wheels=WHEELS).changes) == ("0.10.1-rebuilt", [])
 
 
 @pytest.mark.slow
@@ -84,3 +84,37 @@ def test_software_that_cannot_be_rebuilt_blocks_no_revocation(host, monkeypatch,
 def test_an_installation_ends_with_a_sync(host):
     assert host.last_command[0] == "sync"
     assert host.root / "etc/systemd/system" in host.last_command
+
+
+def test_a_package_before_0_9_0_is_refused(host):
+    host.use("0.8.0")
+    with pytest.raises(InstallError, match=r"0\.8\.0 is too old"):
+        host.deliver(switches=True)
+    assert host.version == "0.10.1"
+
+
+@pytest.fixture
+def older(host):
+    """The running member has version 0.8.0, and the next request brings 0.10.1."""
+    new = host.environment
+    host.use("0.8.0")
+    link = host.root / "usr/local/bin/raft-engine"
+    link.unlink()
+    link.symlink_to(host.environment / "bin/raft-engine")
+    host.environment = new
+    return host
+
+
+def test_an_older_node_is_upgraded_only_once_it_has_stopped(older):
+    assert "upgrade.md#older-releases" in older.install(code=5)["error"]
+    older.systemctl("stop")
+    older.deliver(starts=True)
+    assert (older.version, older.is_running) == ("0.10.1", True)
+
+
+def test_a_failed_start_does_not_bring_an_older_release_back(older):
+    older.systemctl("stop")
+    older.fatal_text = "node_id"
+    with pytest.raises(InstallError, match="the new software stays"):
+        older.deliver(starts=True)
+    assert older.version == "0.10.1"

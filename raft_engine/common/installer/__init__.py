@@ -1,7 +1,7 @@
 """Installs a node as a systemd service on the machine that runs this code.
 
 `raft-engine install` calls it directly. `raftctl cluster apply` sends its source over ssh, so that the same code
-also examines an empty machine, and brings credentials to a machine with an earlier release. These modules
+also examines an empty machine, and brings credentials to a machine with the previous release. These modules
 therefore import only the standard library, each other, and the node's parser tomli, which is sent with them.
 
 The *sender* of a request is the operator whose copy of the certificate directory is being applied. A machine's *present*

@@ -9,6 +9,8 @@ from typing import Any, Final
 
 VERSION: Final = "version"
 """The name of the difference in the software. No setting has this name."""
+OLDEST_VERSION: Final = "0.9.0"
+"""The oldest release that runs in one cluster with this version."""
 _STAGES: Final = ("dev", "a", "b", "rc", "", "post")
 """The stages of a version in ascending order. "" stands for the release itself."""
 
@@ -81,9 +83,9 @@ def release_of(version: str) -> list[int]:
     return [int(number) for number in digits_and_dots.split(".") if number]
 
 
-def supports_repair_timer(version: str) -> bool:
-    """Return whether the timer for repairs works with this version of the package, whatever the cluster's name."""
-    return release_of(version) >= [0, 5]
+def is_unsupported(version: str) -> bool:
+    """Return whether a version is too old to run beside this one. An unknown version, "", is not."""
+    return bool(version) and release_of(version) < release_of(OLDEST_VERSION)
 
 
 def version_order(version: str) -> tuple[list[int], list[tuple[int, int]]]:

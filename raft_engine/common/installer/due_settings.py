@@ -100,10 +100,7 @@ def _why_refused(request: Request, settings: Settings, software: Software) -> st
     """Return why the intended software would not start with these settings, or ""."""
     if not software.starts:  # broken software cannot check any settings
         return ""
-    try:
-        options = options_for_class(request, settings, software.built)
-    except InstallError as error:
-        return str(error)
+    options = options_for_class(request, settings)
     return why_invalid(settings, intended(request, settings), software.built, options)
 
 

@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple
 
 from raft_engine.common.installer.credentials import put_credentials
 from raft_engine.common.installer.data import check_node, directory_of, put_data
-from raft_engine.common.installer.differences import of_version
+from raft_engine.common.installer.differences import OLDEST_VERSION, is_unsupported, of_version
 from raft_engine.common.installer.due_settings import plan_settings
 from raft_engine.common.installer.formats import why_unreadable
 from raft_engine.common.installer.machine import ETC, ROOT, UNITS, Changes, InstallError, Report, Request, run
@@ -163,6 +163,7 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     report = changes.report
     present = present_settings()
     software = prepare(request, changes, cleanup)
+    _check_releases(service, report.version)
     _put_user(changes)  # comes first, because the user owns the record
 
     # The node's files: settings, credentials, data and software.
@@ -194,6 +195,17 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
         report.needs_restart = _needs_restart(service, final_record, report, software_differs=decision.software_differs)
         report.can_roll_back = service.is_running and record.previous is not None
     return changes
+
+
+def _check_releases(service: Service, intended_version: str) -> None:
+    """Refuse whatever could put a node of an unsupported release beside one of this version."""
+    if is_unsupported(intended_version):
+        raise InstallError(f"version {intended_version} is too old; add --package with {OLDEST_VERSION} or later")
+    present_version = version_in(current_environment())
+    if service.is_running and is_unsupported(present_version):
+        raise InstallError(
+            f"the node runs version {present_version}; first stop all nodes, as described in docs/upgrade.md#older-releases"
+        )
 
 
 def _put_user(changes: Changes) -> None:

@@ -15,6 +15,7 @@ from typing import Final
 
 from raft_engine.common.installer.credentials import intended
 from raft_engine.common.installer.data import boot_count_in, directory_of, is_copy, put_access
+from raft_engine.common.installer.differences import is_unsupported
 from raft_engine.common.installer.formats import why_unreadable
 from raft_engine.common.installer.machine import Changes, Report, Request, run
 from raft_engine.common.installer.record import Previous, Record
@@ -153,9 +154,11 @@ def _why_unfit(request: Request, previous: Previous, settings: Settings) -> str:
     data = directory_of(settings)
     if not (previous.environment and (environment / "bin/raft-engine").exists()):
         return "the previous software is gone"
+    version = f"version {version_in(environment)}"
+    if is_unsupported(version_in(environment)):
+        return f"{version} must not run beside the nodes that are upgraded"
     if why := why_broken(environment):
         return f"the previous software does not start ({why})"
-    version = f"version {version_in(environment)}"
     if why := why_invalid(settings, intended(request, settings), environment):
         return f"{version} does not accept the settings ({why})"
     if boot_count_in(data) == previous.boot_count:  # the new software has never opened the data

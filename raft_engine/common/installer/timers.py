@@ -7,12 +7,10 @@ import json
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raft_engine.common.installer.differences import supports_repair_timer
 from raft_engine.common.installer.machine import (
     ETC,
     UNITS,
     Changes,
-    InstallError,
     Request,
     property_of,
     run,
@@ -55,8 +53,6 @@ def put_timers(request: Request, changes: Changes) -> None:
     """Add the changes of the timers. A timer that the request does not name stays enabled or disabled."""
     report = changes.report
     cluster = report.settings["cluster"]
-    if request.timers.get("repairs") and report.version and not supports_repair_timer(report.version):
-        raise InstallError("the timer for repairs needs version 0.5 or later; add --package")
     report.backup_drop_ins = sorted(path.name for path in UNITS.glob("raft-backup.service.d/*.conf"))
     for name, timer in TIMERS.items():
         _put_timer(request, name, timer, timer.unit.format(cluster), changes)

@@ -290,7 +290,7 @@ class Survey:
             *self._credentials_known(),
             *backups_copied(self.reports, self.params.timers.get("backups")),
             *settings_known(self.reports),
-            *no_downgrade(self.reports, state.cluster),
+            *no_downgrade(self.reports),
         ]
 
     def _machines_ready(self, observed: Observation, *, forms: bool) -> Finding:

@@ -10,7 +10,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from raft_engine.common.installer.differences import Difference, of_setting, of_version, shown, supports_repair_timer
+from raft_engine.common.installer.differences import Difference, of_setting, of_version, shown
 from raft_engine.common.installer.machine import Report
 from raftctl.checks.findings import Finding, warning
 from raftctl.client.unconfirmed_changes import operator_and_host
@@ -61,16 +61,13 @@ def differences_in(reports: Mapping[int, Report]) -> list[dict[str, Any]]:
     return [{"node": node, **asdict(one)} for node, report in reports.items() for one in report.differences]
 
 
-def no_downgrade(reports: Mapping[int, Report], cluster: str) -> list[Finding]:
+def no_downgrade(reports: Mapping[int, Report]) -> list[Finding]:
     """Return the warning of the rule `no-downgrade` if the run installs an older version, or else an empty list."""
     downgrades = [one for report in reports.values() for one in report.differences if one.is_downgrade]
     if not downgrades:
         return []
     distinct_changes = dict.fromkeys(f"{one.old} → {one.new}" for one in downgrades)
     message = f"this is a downgrade, {listed(distinct_changes)}"
-    has_repair_timer = any("repairs" in report.timers for report in reports.values())
-    if has_repair_timer and "-" in cluster and not supports_repair_timer(downgrades[0].new):
-        message += "; that version's timer for repairs fails if the cluster's name has a hyphen"
     return [warning("no-downgrade", printable(message), "the installed version or a later one")]
 
 
