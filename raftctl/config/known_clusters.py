@@ -68,20 +68,14 @@ class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def recall(context: str) -> KnownCluster | None:
     """Return the cluster that a context has reached."""
-    entries = _read()
-    entry = entries.get(_key(context))
-    if entry is not None:
-        return entry if entry.is_bound else None
-    old_entry = entries.get(context)  # as version 0.2 writes it
-    return old_entry if old_entry is not None and _has_endpoint_in(context, old_entry) else None
+    entry = _entry_of(context)
+    return entry if entry is not None and entry.is_bound else None
 
 
 def last_reached(context: str) -> KnownCluster | None:
     """Return the cluster that a context has reached, even if `context use` has unbound it since."""
-    entry = _read().get(_key(context))
-    if entry is not None and entry.name:  # the entry is bound, or `context use` has unbound it
-        return entry
-    return recall(context)  # without an entry under the full key, this looks for one of version 0.2
+    entry = _entry_of(context)
+    return entry if entry is not None and (entry.is_bound or entry.name) else None
 
 
 def known_members() -> list[list[str]]:
@@ -150,15 +144,18 @@ def _key(context: str) -> str:
     return f"{context} in {os.fsencode(config_path().absolute()).decode(errors='backslashreplace')}"
 
 
-def _has_endpoint_in(context: str, cluster: KnownCluster) -> bool:
-    """Return whether an entry of version 0.2 belongs to this context. The key of such an entry is the
-    context's name alone.
-    """
-    entry = read_config().contexts.get(context)
-    if entry is None:
-        return False
-    endpoints = re.findall(_HOST_AND_PORT, " ".join(entry.endpoints).lower())
-    return any(_is_at(url, endpoint) for url in cluster.nodes for endpoint in endpoints)
+def _entry_of(context: str) -> KnownCluster | None:
+    entries = _read()
+    return entries.get(_key(context)) or _entry_of_version_0_2(context, entries)
+
+
+def _entry_of_version_0_2(context: str, entries: dict[str, KnownCluster]) -> KnownCluster | None:
+    """Return the entry under the context's name alone, unless its endpoints show that it is of another context."""
+    entry = entries.get(context)
+    if entry is None or (configured := read_config().contexts.get(context)) is None:
+        return None
+    endpoints = re.findall(_HOST_AND_PORT, " ".join(configured.endpoints).lower())
+    return entry if any(_is_at(url, endpoint) for url in entry.nodes for endpoint in endpoints) else None
 
 
 def _is_at(url: str, endpoint: str) -> bool:

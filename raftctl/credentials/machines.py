@@ -115,6 +115,8 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
     - removed, if it was a member when the context last reached the cluster;
     - removed, if it has no machine directory;
     - newly added otherwise.
+
+    This is a guess, so it is never written into the notes, which allow `cluster apply` to disable a machine.
     """
     context = context_of(folder)
     endpoints = _endpoints(folder)

@@ -11,6 +11,7 @@ from dataclasses import replace
 import pytest
 
 from raft_engine.common.certificates import read_certificates
+from raftctl.errors import ExitCode
 from tests.repo.chart_stand_ins import FILES, MARKER, SECRETS, KilledError, Platform, Template, load, load_jobs
 from tests.service.served_classes import RENAMED, SHOP
 
@@ -281,6 +282,14 @@ def test_no_accepted_change_stops_a_working_pod_while_another_is_down(formed, gu
             if not guard.why_refused(replace(release, replicas=size, pod_template=wanted.hash), platform):
                 platform.apply(wanted, size)
                 assert not platform.second_stops, (pods, down, wanted)
+
+
+def test_an_older_release_is_upgraded_only_once_its_pods_are_gone(formed, guard, release, platform):
+    platform.apply(OLD, 3)
+    platform.health = lambda: ExitCode.REFUSED
+    assert "upgrade.md#older-releases" in guard.why_refused(release, platform)
+    platform.delete_stateful_set()
+    assert guard.why_refused(release, platform) == ""
 
 
 def test_a_refusal_names_the_release_of_helm(formed, guard, release):

@@ -14,9 +14,11 @@ from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.cluster.models import AuditLines
 from raftctl.config.known_clusters import KnownCluster, remember
+from raftctl.config.paths import config_path
 from raftctl.credentials.folder_context import record_members
 from raftctl.credentials.machine_folder import Machine
 from raftctl.credentials.machine_notes import notes_of, parse_notes, without_notes
+from raftctl.credentials.machines import machines_of
 from raftctl.credentials.tokens import new_token
 from raftctl.errors import CtlError
 from raftctl.runbook.apply import removals
@@ -100,6 +102,17 @@ def world(raftctl, tmp_path):
 def test_a_removal_needs_evidence(world, prepare, kind):
     prepare(world)
     assert getattr(world.take(), kind) == {4: URL}
+
+
+@pytest.mark.parametrize(("was_member", "in_use"), [(True, [1]), (False, [1, 4])])
+def test_a_node_that_0_5_has_removed_is_not_started_with_a_stopped_cluster(world, was_member, in_use):
+    """That version only dropped the node's endpoint from the context."""
+    first = machines_of(world.folder)[1]
+    context = f'[contexts.orders]\nendpoints = ["{first.url}"]\ncacert = "{world.folder.certificate("ca")}"\n'
+    append(config_path(), context)
+    remember("orders", KnownCluster("f" * 32, "orders", {URL: 4} if was_member else {}))
+    world.observed = mock.MagicMock(**{"membership.nodes": {}})
+    assert [*world.take().new] == in_use
 
 
 def test_a_member_is_never_removed_and_loses_its_note(world):

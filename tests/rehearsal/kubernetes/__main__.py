@@ -85,9 +85,10 @@ def in_new_lab(options: argparse.Namespace, arguments: list[str]) -> int:
             KEEPER.write_text(str(os.getpid()))
         shutil.rmtree(LOGS, ignore_errors=True)
         build_layers()
-        print("Building the images of this tree and of the last release.")
+        print("Building the images of this tree and of the last two releases.")
         images.build_of_this_tree()
         images.build_of_last_release()
+        images.build_of_older_release()
         print("Booting Kubernetes.")
         return sandbox.run_inside(*INSIDE, *arguments)
 

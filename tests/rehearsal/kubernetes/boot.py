@@ -22,7 +22,7 @@ def boot() -> Lab:
         shutil.copy(lab.desk.path("/etc/kubernetes/config"), worker.path("/etc/kubernetes"))
         _set_up(worker, "worker.sh", worker.number)
     lab.load_images(*images.helpers())
-    lab.load_images(images.kept(images.NEW), images.kept(images.RELEASED))
+    lab.load_images(images.kept(images.NEW), images.kept(images.RELEASED), images.kept(images.OLDER))
     lab.install_raftctl(images.kept(images.NEW))
     wait_until(lambda: len(lab.get("nodes")["items"]) == len(lab.workers), "the kubelets have registered", pause_s=1)
     lab.operator.type("kubectl wait --for=condition=Ready nodes --all --timeout=4m")

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 import msgspec
 
-from tests.acceptance.releases import LAST_RELEASE
+from tests.acceptance.releases import LAST_RELEASE, OLDER_RELEASES
 from tests.acceptance.releases import RELEASED as COMMITS
 from tests.rehearsal.hosts import Host
 from tests.rehearsal.image import IMAGE
@@ -36,6 +36,9 @@ NEW: Final = "raft-engine:new"
 NAMES_OF_NEW: Final = (NEW, "raft-engine:latest", "raft-engine:next")
 RELEASED: Final = f"raft-engine:{LAST_RELEASE}"
 RELEASED_TREE: Final = SCRATCH / "released"
+OLDER_RELEASE: Final = OLDER_RELEASES[-1]
+OLDER: Final = f"raft-engine:{OLDER_RELEASE}"
+OLDER_TREE: Final = SCRATCH / "older"
 PATH: Final = "/usr/local/bin:/usr/sbin:/usr/bin"
 NOT_FOR_PODS: Final = ("dev/*", "home/*", "var/cache", "var/lib/apt", "usr/share/doc", "usr/share/locale", "usr/share/man")
 LARGE_PROGRAMS: Final = ("usr/bin/etcd", "usr/bin/restic")
@@ -76,10 +79,18 @@ def build_of_this_tree(*names: str) -> Image:
 
 
 def build_of_last_release() -> Image:
-    RELEASED_TREE.mkdir()
-    run("git", "-C", ROOT, "archive", "--output", SCRATCH / "released.tar", COMMITS[LAST_RELEASE])
-    run("tar", "--extract", "--file", SCRATCH / "released.tar", "--directory", RELEASED_TREE)
-    return _build(RELEASED_TREE, [RELEASED])
+    return _build_release(LAST_RELEASE, RELEASED_TREE, RELEASED)
+
+
+def build_of_older_release() -> Image:
+    return _build_release(OLDER_RELEASE, OLDER_TREE, OLDER)
+
+
+def _build_release(version: str, tree: Path, name: str) -> Image:
+    tree.mkdir()
+    run("git", "-C", ROOT, "archive", "--output", SCRATCH / "released.tar", COMMITS[version])
+    run("tar", "--extract", "--file", SCRATCH / "released.tar", "--directory", tree)
+    return _build(tree, [name])
 
 
 def kept(name: str) -> Image:

@@ -28,7 +28,7 @@ def shown(heading: str, words: Mapping[str, object] | None = None) -> list[str]:
 
     The placeholder for the namespace always becomes that of the lab.
     """
-    lines = commands((sections(GUIDE) | sections(MANIFESTS_GUIDE)).get(heading, ""))
+    lines = commands((sections("upgrade.md") | sections(GUIDE) | sections(MANIFESTS_GUIDE)).get(heading, ""))
     require(lines, f"{GUIDE} has no commands in a section {heading!r}")
     for example, real in (words or {}).items():
         require(any(example in line for line in lines), f"no command in {heading!r} of {GUIDE} contains {example!r}")
@@ -81,11 +81,11 @@ class Lab:
         images.install_programs(image, self.desk)
 
     def refresh(self) -> None:
-        """Give the operator `deploy/` as it is now, and `released/deploy/`. Provide free volumes."""
-        for tree, name in ((ROOT, "deploy"), (images.RELEASED_TREE, "released/deploy")):
+        """Give the operator `deploy/` as it is now, `released/deploy/` and `older/deploy/`. Provide free volumes."""
+        for tree, name in ((ROOT, "deploy"), (images.RELEASED_TREE, "released/deploy"), (images.OLDER_TREE, "older/deploy")):
             shutil.rmtree(self.operator.home / name, ignore_errors=True)
             shutil.copytree(tree / "deploy", self.operator.home / name)
-        self.desk.run("sh", "-c", "chown -R op: ~op/deploy ~op/released")
+        self.desk.run("sh", "-c", "chown -R op: ~op/deploy ~op/released ~op/older")
         workers = filter(Machine.is_on, self.workers.values())
         if further := volumes.further_volumes(self.get("persistentvolumes")["items"], workers):
             self.apply(volumes.STORAGE_CLASS, *further)

@@ -29,6 +29,8 @@ from rollout import Pod, Rollout, are_alike, observe, settle
 VOTERS_MIN: Final = 3
 """Fewer voters have no quorum while one of them restarts."""
 HEALTHY: Final = 0
+REFUSED: Final = 5
+"""The exit code of `raftctl health` if a node is too old for this version."""
 DEGRADED: Final = 10
 """The exit code of `raftctl health` for a cluster that has a fault, but has not lost its leader or its quorum."""
 TO_REPAIR: Final = "If this change is the repair, upgrade with --set paused=true, and then delete the broken pods."
@@ -152,7 +154,14 @@ def why_pods_must_stay(release: Release, kubernetes: Kubernetes, rollout: Rollou
     if secret is None:
         return f"The secret {release.admin_secret} does not exist, so the cluster cannot be checked."
     log_in(secret)
+    return why_cluster_needs_pods(release, kubernetes, rollout)
+
+
+def why_cluster_needs_pods(release: Release, kubernetes: Kubernetes, rollout: Rollout) -> str:
+    """Ask raftctl, and return why the cluster cannot spare a pod, or ""."""
     health = health_for_restarts(waits=not rollout.is_under_way)
+    if health == REFUSED:
+        return to_stop_all(release)
     if health not in {HEALTHY, DEGRADED}:
         return NOT_HEALTHY
     members = [node for node in nodes() if node["role"] in {"voter", "learner"}]
@@ -185,6 +194,13 @@ def to_start_over(release: Release) -> str:
     return (
         "No pod is ready, so Kubernetes would give the new values to only one of them. Run this command, "
         f"which keeps the volumes, and then repeat yours: kubectl delete statefulset {release.name} --cascade=foreground"
+    )
+
+
+def to_stop_all(release: Release) -> str:
+    return (
+        "A node is too old to run beside this version, so the pods cannot be replaced one by one. "
+        f"Follow docs/upgrade.md#older-releases, which stops all pods of {release.name} and keeps their volumes."
     )
 
 

@@ -47,6 +47,7 @@ EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
     "own-secrets": installations.own_secrets,
     "platform": platform.platform,
     "last-chart": rollouts.last_chart,
+    "older-chart": rollouts.older_chart,
     "helm-template": manifests.helm_template,
     "manifests": manifests.set_up,
     "manifests-again": manifests.apply_again,

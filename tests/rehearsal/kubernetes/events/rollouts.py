@@ -10,7 +10,7 @@ from raft_engine import __version__
 from tests.acceptance.releases import LAST_RELEASE
 from tests.rehearsal.kubernetes import images
 from tests.rehearsal.kubernetes.events import steps
-from tests.rehearsal.kubernetes.lab import Lab
+from tests.rehearsal.kubernetes.lab import Lab, shown
 from tests.rehearsal.programs import require, wait_until
 
 TOO_MUCH_MEMORY: Final = "resources.requests.memory=900Ti"
@@ -68,6 +68,24 @@ def last_chart(lab: Lab) -> str:
     require(versions == [__version__] * 3, f"the nodes run {versions}")
     require(steps.identity(lab) == before, "the cluster or a secret was replaced")
     return f"took a halted upgrade from {LAST_RELEASE} back, and then upgraded"
+
+
+def older_chart(lab: Lab) -> str:
+    lab.reset()
+    lab.operator.type(steps.installation(f"image={images.OLDER}").replace("deploy/", "older/deploy/"))
+    steps.start_writer(lab)
+    before = steps.identity(lab)
+    *_, stopping, upgrading = shown("Older releases", steps.NEXT_IMAGE)
+    steps.require_refusal(lab, upgrading, "upgrade.md#older-releases")
+    with lab.writer.resting():
+        lab.operator.type(stopping)
+        require(not steps.pods(lab), "an old pod still runs")
+        lab.operator.type(upgrading)
+    steps.wait_for_setup(lab)
+    versions = [status["version"] for status in steps.statuses(lab).values()]
+    require(versions == [__version__] * 3, f"the nodes run {versions}")
+    require(steps.identity(lab) == before, "the cluster or a secret was replaced")
+    return f"refused a rollout over {images.OLDER_RELEASE}, and started on its volumes"
 
 
 def _wait_until_halted(lab: Lab) -> None:
