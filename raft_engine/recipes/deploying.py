@@ -10,7 +10,6 @@ import msgspec
 from raft_engine.recipes.definition.calls import Command
 from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.replicated import Replicated
-from raft_engine.recipes.stored.state import TRACKED
 from raft_engine.recipes.versions.announcing import EXPECTATION
 from raft_engine.recipes.versions.returning import flags_of
 
@@ -19,11 +18,10 @@ def _expect(_machine: Replicated, program: bytes | None, flags: bytes | None = N
     """Define the signature of the call that `prepare_deploy` sends. Members handle that call themselves.
 
     It is not a method of `Replicated`, because a further command there would change the id of every program.
-    Members before 0.7.0 ignore `flags`.
     """
 
 
-_EXPECT: Final[Command[..., None]] = Command(_expect, recipes_since=TRACKED)
+_EXPECT: Final[Command[..., None]] = Command(_expect)
 _EXPECT.__set_name__(Replicated, EXPECTATION)
 
 
@@ -51,7 +49,6 @@ def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
         None. With asyncio, await it.
 
     Raises:
-        NotYetSupported: A member runs raft_engine 0.4.0 or earlier.
         Rejected: `version` has never run in this cluster, and lacks an attribute that has changed and
             that may affect another attribute or the outcome of a command. Or `version` reads a flag
             that the members have retired, or lacks the data behind that flag.

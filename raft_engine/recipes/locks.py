@@ -63,10 +63,8 @@ from raft_engine.common.system.forks import PerProcess
 from raft_engine.errors import LockBusy, LockLost, OutcomeUnknown, RaftError, Refused
 from raft_engine.recipes.calling.leaving import ENDING, UNRELEASED, withdraw
 from raft_engine.recipes.calling.waiting import RETRY_S, Place, Watch, Watcher, deadline_after, ttl_in_ms
-from raft_engine.recipes.definition.calls import NotYetSupported
 from raft_engine.recipes.definition.styles import Owner_co, Recipe, styled
-from raft_engine.recipes.member import MemberClient
-from raft_engine.recipes.shared_state import READS_GRANTS, Grant, LockInfo, LockState, SharedState, Turn, process_of
+from raft_engine.recipes.shared_state import Grant, LockInfo, LockState, SharedState, Turn, process_of
 from raft_engine.runtime.ticker import now_ms
 
 RENEWALS: Final = 4
@@ -76,6 +74,8 @@ FRESH_MAX_S = 0.5
 """A lease is fresh for this share of its time to live, and at most for this time."""
 LATE_GRANTS_MAX: Final = 3
 """`acquire` gives up when the lock has expired this many times before the grant arrived."""
+READS_GRANTS: Final = "g"
+"""The last letter of an owner's name. A member of 0.9.0 reports a `Grant` only to such an owner."""
 _ABANDONED: Final[deque[str]] = deque(maxlen=4096)
 """The latest owners that failed to leave a lock or its queue. Such an owner keeps its place, because
 the other waiters of its process renew the shared lease. When the lock is passed to it, the first waiter
@@ -109,7 +109,7 @@ class Holder:
 
     def __init__(self, shared: SharedState, name: str, ttl_ms: int) -> None:
         self.owner = f"{_PROCESS.get()}.{secrets.token_hex(8)}{READS_GRANTS}"
-        """The name of this use in the cluster. Its last letter asks the members to report grants."""
+        """The name of this use in the cluster."""
         self.token = 0
         self.held_until = 0.0
         self.is_over = False
@@ -126,8 +126,6 @@ class Holder:
         self._style = self.client.style
         self.name = name
         self._ttl_ms = ttl_ms
-        self._places_have_leases = True
-        """Whether the members support leases on places in the queue."""
 
     def now(self) -> float:
         """Return the time on which `held_until` is counted, which goes on while the machine is
@@ -244,33 +242,12 @@ class Holder:
         self.held_until = lease_from + self._ttl_ms / 1000
 
     async def _ask(self, expired_lease: int) -> int:
-        """Take the lock or join its queue, with the newest command that all members have.
-
-        Returns:
-            The fencing token, or `_QUEUED`.
-        """
-        if self._places_have_leases:
-            try:
-                return await self._ask_with_leased_place(expired_lease)
-            except NotYetSupported:
-                self._places_have_leases = False
-        return await self._ask_older_members(expired_lease)
-
-    async def _ask_with_leased_place(self, expired_lease: int) -> int:
+        """Take the lock or join its queue. Return the fencing token, or `_QUEUED`."""
         if expired_lease != _NO_LEASE:
             # Replace the expired holder in a separate entry. A lease is identified by its index,
             # so the next holder's lease and the lease on this place need different entries.
             await self._style.result(self._shared.lock_queue(self.name, self.owner, self._ttl_ms, expired_lease))
         return int(await self._style.result(self._shared._lock_wait(self.name, self.owner, self._ttl_ms, _NO_LEASE)))
-
-    async def _ask_older_members(self, expired_lease: int) -> int:
-        """Ask members that have no leases on places, and perhaps no queue."""
-        client = self._shared.raft_client
-        # The queue came in the same version as sessions. A client of `connect` cannot write without a session.
-        has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
-        command = self._shared.lock_queue if has_queue else self._shared.lock_take
-        state: LockState = await self._style.result(command(self.name, self.owner, self._ttl_ms, expired_lease))
-        return state.token if state.owner == self.owner else _QUEUED
 
     async def _wait_in_queue(self, place: Place, deadline: float, queued_at: float) -> _FreshGrant | _AskAgain | None:
         """Wait until the lock is granted, or until there is a reason to ask again. Return None at the deadline.
@@ -300,7 +277,7 @@ class Holder:
 
     async def _renew_places_if_due(self, place: Place, deadline: float) -> float:
         """Renew the places of the line if it is time. Return when this caller must renew them next, which may be never."""
-        if not (self._places_have_leases and place.is_first):
+        if not place.is_first:
             return math.inf
         period_s = self._ttl_ms / 1000 / RENEWALS
         due_at = place.renewed_at + period_s
@@ -341,8 +318,6 @@ class Holder:
             queued_at: When the request that joined the queue was sent.
             read_at: When the read that returned the grant was sent.
         """
-        if not self._places_have_leases:  # with such members, a grant is never used
-            return _AskAgain()
         token, lease_index, newest_index = grant
         lease_from = _earliest_start_of_lease(lease_index, place, queued_at)
         if self.now() - lease_from < self._fresh_s:
@@ -497,8 +472,7 @@ class SharedLock(Recipe[Owner_co]):
 
     With asyncio, a holder that loses the lock is interrupted with `LockLost`. Without asyncio
     nothing interrupts the holder, which must check `is_held`. In both styles, leaving the block of
-    a lost lock raises `LockLost`, unless the block has already raised another exception, or the
-    cluster keeps the calls of raft_engine 0.3.0.
+    a lost lock raises `LockLost`, unless the block has already raised another exception.
     """
 
     _holder: Holder | None = None
@@ -557,7 +531,7 @@ class SharedLock(Recipe[Owner_co]):
             LockLost: The lock had expired or was revoked, so another process may have held it.
             RuntimeError: This object has not taken the lock.
         """
-        return cast("None", self._shared.raft_client.style.run(self._release(None, is_block=False)))
+        return cast("None", self._shared.raft_client.style.run(self._release(None)))
 
     @styled
     def inspect(self) -> LockInfo:
@@ -606,12 +580,11 @@ class SharedLock(Recipe[Owner_co]):
         self._interruption = _Interruption(holder, renewing) if interrupts else None
         return True
 
-    async def _release(self, leaving_with: type[BaseException] | None, *, is_block: bool = True) -> None:
+    async def _release(self, leaving_with: type[BaseException] | None) -> None:
         """Release the lock, and raise `LockLost` if it was lost and the caller has to be told.
 
         Args:
             leaving_with: The type of the exception with which the `with` block ends, if any.
-            is_block: False for a call of `release`.
         """
         holder = self._holder
         if holder is None or not self._is_entered:
@@ -638,7 +611,8 @@ class SharedLock(Recipe[Owner_co]):
                 holder.leave_later()  # the loss is known, so the caller need not wait for the cluster
                 loss = "was taken away" if holder.was_replaced else f"was not renewed within {self._ttl_ms / 1000:g} s"
 
-        if _must_report_loss(self._shared, leaving_with, is_block=is_block, was_interrupted=was_interrupted):
+        # `LockLost` replaces no exception but the cancellation that the loss itself has caused.
+        if leaving_with is None or (was_interrupted and leaving_with is asyncio.CancelledError):
             raise LockLost(f"the lock {self.name!r} {loss}")
 
     async def _enter(self, style: Style) -> Self:
@@ -657,22 +631,3 @@ class SharedLock(Recipe[Owner_co]):
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         BLOCKING.run(self._release(kind))
-
-
-def _must_report_loss(
-    shared: SharedState, leaving_with: type[BaseException] | None, *, is_block: bool, was_interrupted: bool
-) -> bool:
-    """Return whether the release of a lost lock raises `LockLost`.
-
-    Args:
-        leaving_with: The type of the exception with which the `with` block ends, if any.
-        is_block: False for a call of `release`.
-        was_interrupted: Whether the loss has cancelled the holder's task, and nothing else has.
-    """
-    if leaving_with is not None:
-        # `LockLost` replaces only the cancellation that the loss itself has caused.
-        return was_interrupted and leaving_with is asyncio.CancelledError
-    if not is_block:
-        return True
-    # Before 0.4.0, the end of a block did not report a lost lock. A cluster with plain calls keeps that behaviour.
-    return not shared.raft_codec.is_known_to_keep_plain_calls

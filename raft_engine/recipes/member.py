@@ -1,10 +1,4 @@
-"""Carries out calls on a member, both from its own process and from clients of `connect`.
-
-A call is first tried in the exact form, and `PlainOnly` means that it must be sent again in the plain form. That happens
-if a member is too old for exact calls, or if the cluster keeps plain calls (state.py).
-
-The members *know sessions* once each of them has reported version 2 of the recipes or a later one.
-"""
+"""Carries out calls on a member, both from its own process and from clients of `connect`."""
 
 from __future__ import annotations
 
@@ -15,8 +9,6 @@ import time
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from typing import Any, Final, Protocol, TypeVar
 
-import msgspec
-
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.exactly_once import RESULTS_MAX, Expired
@@ -25,18 +17,17 @@ from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Rejected, SessionExpired
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.recipes.calling import leaving, once
-from raft_engine.recipes.calling.codec import Codec, ExactCall, Request
+from raft_engine.recipes.calling.codec import Codec, Request
 from raft_engine.recipes.calling.slow_queries import SlowQueries
 from raft_engine.recipes.definition.calls import (
     Failure,
     NoSuchCall,
     NotYetSupported,
     as_reply,
-    decode_call,
     reply_to_command,
 )
 from raft_engine.recipes.definition.copies import detached
-from raft_engine.recipes.versions.admission import PlainOnly, decoded, entry_for
+from raft_engine.recipes.versions.admission import decoded, entry_for
 from raft_engine.recipes.versions.announcing import Announcer, members_of
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import LARGE_BYTES, InThread
@@ -78,8 +69,6 @@ async def _admitted(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s:
     await machine.raft_announcer.until_ready(raft, timeout_s)
     try:
         return await decoding(data, entry)
-    except PlainOnly:  # a kind of `NotYetSupported` that the caller answers with the plain form
-        raise
     except NotYetSupported:  # this node may not have applied the latest announcements
         await raft.read(lambda _: None, timeout_s=timeout_s)
         return await decoding(data, entry)
@@ -116,17 +105,8 @@ class _Query:
         method = machine.raft_codec.state.queries.get(call.name)
         self.data = data
         self.is_timed = call.name in _TIMED
-        self.has_ticket = isinstance(call, ExactCall) and call.now_ms != 0  # in a query, this field holds the ticket
+        self.has_ticket = call.now_ms != 0  # in a query, this field holds the ticket
         self.may_take_long = method is None or not method.is_built_in or len(data) > LARGE_BYTES
-
-
-def _off_the_loop(machine: Machine, function: Callable[[Any], T]) -> InThread[T]:
-    """Mark a read to run in a thread.
-
-    In a cluster that keeps plain calls, the read stays on the event loop as in 0.3.0, because the
-    application may rely on that thread.
-    """
-    return InThread(function, unless=lambda: machine.raft_codec.state.keeps_plain_calls)
 
 
 async def _outcome(machine: Machine, raft: ServiceRaft, query: _Query, timeout_s: float = 10) -> Reply | Failure:
@@ -139,7 +119,7 @@ async def _outcome(machine: Machine, raft: ServiceRaft, query: _Query, timeout_s
     def run(_machine: object) -> Reply | Failure:
         return machine.raft_outcome(query.data, members)
 
-    return await raft.read(_off_the_loop(machine, run) if query.may_take_long else run, timeout_s=timeout_s)
+    return await raft.read(InThread(run) if query.may_take_long else run, timeout_s=timeout_s)
 
 
 async def _watch(
@@ -157,26 +137,9 @@ async def _watch(
         # Leave even the first run to the watcher, which may know the result already, and limits the load.
         await raft.forwarder.until_readable(timeout_s)
         watcher = raft.value_queries  # for results that only an entry can change
-    runs_in_thread = query.may_take_long and not machine.raft_codec.state.keeps_plain_calls  # as in `_off_the_loop`
-    reply = await watcher.changed(query.data, known_result, min(wait_s, WATCH_MAX_S), runs_in_thread)
+    reply = await watcher.changed(query.data, known_result, min(wait_s, WATCH_MAX_S), query.may_take_long)
     check_in_service(outline_of(raft))
     return reply
-
-
-async def _any_form(machine: Machine, request: Request, ask: Callable[[_Query], Coroutine[Any, Any, T]]) -> T:
-    """Ask a query in the exact form, or in the plain form if the cluster needs that."""
-    try:
-        return await ask(_Query(machine, request.data))
-    except PlainOnly:
-        return await ask(_Query(machine, request.plain()))
-
-
-def _survives_plain_form(codec: Codec, request: Request, plain_data: bytes) -> bool:
-    """Return whether the arguments of a request are unchanged when they are read back from its plain form."""
-    with contextlib.suppress(Exception):
-        after_round_trip = request.method.typed(decode_call(plain_data).arguments)
-        return codec.call(request.method, after_round_trip).encoded() == request.data
-    return False
 
 
 class MemberClient:
@@ -198,16 +161,11 @@ class MemberClient:
         members: Collection[int] = self.handle.metrics().membership.membership.nodes
         return members
 
-    @property
-    def all_know_sessions(self) -> bool:
-        """Whether every member knows version 2 of the entries."""
-        return self._machine.raft_codec.state.all_know_sessions(self._members())
-
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
         """Run a query. While its encoded result equals `unless`, hold the reply back for up to `wait_s`."""
 
-        def watch_on_loop(raft: ServiceRaft) -> Coroutine[Any, Any, Reply]:
-            return _any_form(self._machine, request, lambda query: _watch(self._machine, raft, query, unless, wait_s))
+        async def watch_on_loop(raft: ServiceRaft) -> Reply:
+            return await _watch(self._machine, raft, _Query(self._machine, request.data), unless, wait_s)
 
         return self.handle.run(watch_on_loop)
 
@@ -220,46 +178,16 @@ class MemberClient:
 
     async def _write(self, raft: ServiceRaft, request: Request) -> object:
         """Write a command to the log, and return a `Reply`, a `Failure`, or a result that was not encoded."""
-        machine = self._machine
         deadline = AWAITED.now() + once.WITHIN_S
         # The renewal of a lease is exempt from the limit on the commands in progress.
         limit = contextlib.nullcontext() if request.method.is_renewal else self._in_progress
         async with limit:
-            try:
-                entry = await _admitted(machine, raft, request.data, max(0.0, deadline - AWAITED.now()))
-            except PlainOnly:
-                plain_call = self._plain(request)
-                entry = await _admitted(machine, raft, plain_call, max(0.0, deadline - AWAITED.now()))
-
-            can_use_session = machine.raft_codec.state.all_know_sessions(members_of(raft))
-            if can_use_session:  # in a session, a retry is applied only once
-                return await self._writer.write(
-                    lambda left_s: raft.session(timeout_s=left_s), entry, deadline, once.WITHIN_S
-                )
-            outcome = await raft.client_write(entry, forward=True, timeout_s=deadline - AWAITED.now())
-            return outcome.result
-
-    def _plain(self, request: Request) -> bytes:
-        """Return the call in the plain form, which may change the types of the arguments.
-
-        Raises:
-            NotYetSupported: The arguments would change, and it is not yet known that the cluster needs the plain form.
-        """
-        data = request.plain()
-        codec = self._machine.raft_codec
-        # Each member reports its version when it starts, and counts as version 1, without sessions, until then.
-        # So before all have reported, `PlainOnly` may only mean that a member of a new cluster has not started yet.
-        all_have_reported = self.all_know_sessions
-        is_known_to_need_plain = all_have_reported or codec.state.keeps_plain_calls
-        if is_known_to_need_plain or _survives_plain_form(codec, request, data):
-            return data
-        raise NotYetSupported(
-            f"the arguments of {request.method.name} cannot be stored exactly until every member has started at least once"
-        )
+            entry = await _admitted(self._machine, raft, request.data, max(0.0, deadline - AWAITED.now()))
+            return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), entry, deadline, once.WITHIN_S)
 
     def query(self, request: Request) -> Any:
         async def read(raft: ServiceRaft) -> Any:
-            outcome = await _any_form(self._machine, request, lambda query: _outcome(self._machine, raft, query))
+            outcome = await _outcome(self._machine, raft, _Query(self._machine, request.data))
             return await _finished(request, outcome)
 
         return self.handle.run(read)
@@ -272,7 +200,7 @@ class MemberClient:
         def read_copy(machine: Any) -> Any:
             return detached(machine.raft_reading(function, members or state.programs.of_members), machine)
 
-        return self.handle.read(_off_the_loop(self._machine, read_copy))
+        return self.handle.read(InThread(read_copy))
 
 
 class RemoteCalls:
@@ -291,7 +219,7 @@ class RemoteCalls:
         result = (await self._raft.client_write(entry, timeout_s=left_s, forward=True)).result
         if isinstance(result, Expired):
             raise SessionExpired(f"session {result.session}, or this write of the session, is no longer known")
-        return self._for_client(reply_to_command(result))
+        return reply_to_command(result)
 
     async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
         with _as_problems():
@@ -299,7 +227,7 @@ class RemoteCalls:
             if query.has_ticket and query.may_take_long:
                 members = members_of(self._raft)
                 return await self._slow.reply(data, lambda: as_reply(self._machine.raft_outcome(data, members)), timeout_s)
-            return self._for_client(await _watch(self._machine, self._raft, query, unless, watch_s, timeout_s))
+            return await _watch(self._machine, self._raft, query, unless, watch_s, timeout_s)
 
     async def short_queries(self, queries: list[bytes], timeout_s: float) -> list[Reply] | None:
         """Run a batch of queries after one read. Return None if any is refused or may take long, so that each runs alone."""
@@ -307,20 +235,12 @@ class RemoteCalls:
         members = members_of(self._raft)
 
         def run(_machine: object) -> list[Reply]:
-            return [self._for_client(as_reply(machine.raft_outcome(data, members))) for data in queries]
+            return [as_reply(machine.raft_outcome(data, members)) for data in queries]
 
         with contextlib.suppress(Rejected, NotYetSupported):
             if not any(_Query(machine, data).may_take_long for data in queries):
                 return await self._raft.read(run, timeout_s=timeout_s)
         return None
-
-    def _for_client(self, reply: Reply) -> Reply:
-        """Omit the module of an error if the cluster keeps plain calls.
-
-        The client then raises `RuntimeError` for an exception class from another module, as 0.3.0 did.
-        """
-        state = self._machine.raft_codec.state
-        return msgspec.structs.replace(reply, origin="") if reply.origin and state.keeps_plain_calls else reply
 
 
 @contextlib.contextmanager
@@ -328,10 +248,6 @@ def _as_problems() -> Iterator[None]:
     """Turn the refusals of a call into the codes of the HTTP API."""
     try:
         yield
-    except PlainOnly as error:  # a member of 0.3.0 refuses an exact call with the same code
-        raise ProblemError(
-            "malformed", str(error), hint="send the call in the plain encoding, which 0.3.0 also uses"
-        ) from error
     except NoSuchCall as error:
         raise ProblemError("unknown_call", str(error)) from error
     except NotYetSupported as error:

@@ -18,17 +18,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Protocol, Self, TypeVar, cast, overload
 
 from raft_engine.api.call_style import Style
-from raft_engine.recipes.calling.waiting import RETRY_S, SECONDS_MAX, Place, deadline_after, ttl_in_ms
-from raft_engine.recipes.definition.calls import NotYetSupported
+from raft_engine.recipes.calling.waiting import SECONDS_MAX, Place, deadline_after, ttl_in_ms
 from raft_engine.recipes.definition.styles import Awaited, Owner_co, Recipe, styled
 from raft_engine.recipes.shared_state import Claim, SharedState
-
-REPORTS_S: Final = 3.0
-"""How long `claim` waits for the members of a cluster that has just formed to report their
-versions."""
 
 # Everything from here to `SharedQueue` is only for type checkers. It gives `SharedQueue.claim` these result types:
 #
@@ -127,21 +122,12 @@ class SharedQueue(Recipe[Owner_co]):
 
         Raises:
             ForwardToLeader: The cluster does not answer, so the queue may not be empty.
-            NotYetSupported: A member runs a version before 0.3.0.
         """
         ttl_ms = ttl_in_ms(ttl_s)
         style = self._waiting_style("claim")
 
-        async def claim(expired_token: int, last_change: int) -> Any:
-            """Accept an offer. A new cluster refuses this command until its members have reported their versions."""
-            until = time.monotonic() + REPORTS_S
-            while True:
-                try:
-                    return await style.result(self._shared._queue_claim(self.name, ttl_ms, expired_token, last_change))
-                except NotYetSupported:
-                    if time.monotonic() >= until:
-                        raise
-                    await style.sleep(RETRY_S)
+        def claim(expired_token: int, last_change: int) -> Awaitable[Any]:
+            return style.result(self._shared._queue_claim(self.name, ttl_ms, expired_token, last_change))
 
         return cast("Claim | None", style.run(self._next(claim, deadline_after(wait_s), with_claims=True)))
 
@@ -229,9 +215,6 @@ class SharedQueue(Recipe[Owner_co]):
 
         Returns:
             Whether the queue had any item or claim.
-
-        Raises:
-            NotYetSupported: A member runs a version before 0.3.0.
         """
         return self._shared._delete_name("queues", self.name)
 

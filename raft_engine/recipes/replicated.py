@@ -18,13 +18,6 @@ every node has the same result. Changes that the command made before the excepti
 
 Each call is carried out once, even if the leader dies before it replies. `recipes/calling/once.py` retries
 the call, and the sessions in the replicated state hold the results of earlier attempts.
-
-The *state* has a version of its own, which does not depend on the form of a call. state.py explains these:
-
-- 2, `SORTED`: snapshots sort dicts and sets, so their order may differ between members.
-- 3, `EXACT` (`is_exact`): snapshots keep all types and the order of dicts.
-- 4, `RECORDED` (`is_recorded`): the members' programs are recorded, and entries have the exact form.
-- 5, `TRACKED`: the members track which attributes the commands use.
 """
 
 from __future__ import annotations
@@ -41,7 +34,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeVar, cast
 import msgspec
 
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
-from raft_engine.errors import ConfigError, Damaged, RaftError, Rejected
+from raft_engine.errors import ConfigError, Damaged, RaftError, Rejected, SnapshotDeferred
 from raft_engine.management.control import Application
 from raft_engine.recipes.calling.clock import RESET, TimeReset, not_ahead
 from raft_engine.recipes.calling.codec import WANTS_COLUMNS, WATCHED, Codec, ExactCall, Request, decode_any_call
@@ -49,7 +42,6 @@ from raft_engine.recipes.calling.waiting import Watcher
 from raft_engine.recipes.definition.attributes import LOCAL_HINT, check_definition
 from raft_engine.recipes.definition.calls import (
     OTHER_VERSION,
-    PLAIN_VERSION,
     Call,
     Command,
     Failure,
@@ -69,14 +61,14 @@ from raft_engine.recipes.definition.defaultdicts import defaultdicts_of, inserti
 from raft_engine.recipes.definition.styles import styled
 from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.member import MemberClient, RemoteCalls
-from raft_engine.recipes.stored import state_reading, state_writing
+from raft_engine.recipes.stored import old_snapshots, state_reading, state_writing
 from raft_engine.recipes.stored.leases import Lease, TimeNote
-from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, SORTED, TRACKED, State
+from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, PLAIN_CALLS, SORTED, TRACKED, State
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.from_plain import convert
 from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.plain import encode, encode_in_order
-from raft_engine.recipes.versions.admission import KEEPS_PLAIN, PlainOnly, check_fit, decoded, plain_method
+from raft_engine.recipes.versions.admission import check_fit, decoded
 from raft_engine.recipes.versions.announcing import (
     ANNOUNCEMENT,
     DEPLOYMENT,
@@ -141,8 +133,7 @@ class Replicated(ServedMachine):
     `super().__init__()` first.
 
     Args:
-        exact_calls: Ask a cluster that keeps the calls of raft_engine 0.3.0 to behave like a new
-            cluster. That happens when the last member asks, and cannot be undone.
+        exact_calls: Has no effect, because every cluster has exact calls.
 
     Attributes:
         now_ms: The time of the current command, from the clock of the member that received the
@@ -196,7 +187,7 @@ class Replicated(ServedMachine):
         cls._raft_context_at_definition = contextvars.copy_context()
         cls._raft_defining_thread = get_ident()
 
-    def __init__(self, *, exact_calls: bool = False) -> None:
+    def __init__(self, *, exact_calls: bool = False) -> None:  # noqa: ARG002
         self.raft_readers: set[int] = set()
         """The threads that run a query or the function of `look`."""
         self.applying_thread: int | None = None
@@ -208,12 +199,9 @@ class Replicated(ServedMachine):
         """
         is_defining_thread = get_ident() == self._raft_defining_thread
         self._raft_context = contextvars.copy_context() if is_defining_thread else self._raft_context_at_definition.copy()
-        """Commands and queries run in copies of this context, on whichever thread. With plain calls,
-        a query runs in the context of its caller.
-        """
+        """Commands and queries run in copies of this context, on whichever thread."""
         self.raft_state = State(self, self._raft_commands, self._raft_queries)
         self._raft_sets = frozenset(self.raft_state.sets)
-        self.raft_state.asks_for_exact_calls = exact_calls
         self.raft_codec = Codec(self.raft_state)
         self._raft_replay = Replay(self.raft_state, self.raft_local)
         self.raft_announcer = Announcer(self.raft_state, self.raft_leases)
@@ -258,17 +246,6 @@ class Replicated(ServedMachine):
             detail = f"{name} has no engine yet: pass it to open_raft as state_machine"
             raise RuntimeError(f"{detail}, and not inside ExactlyOnce, because {name} already applies each call once")
         return self._raft_client
-
-    @property
-    def has_sessions(self) -> bool:
-        """Whether a session has been opened, which proves that every member knows version 2 of the
-        entries.
-        """
-        return len(self.raft_state.sessions) > 0
-
-    def raft_all_know(self, version: int, members: Collection[int]) -> bool:
-        """Return whether all `members` have reported this `RECIPES_VERSION` or a later one."""
-        return self.raft_state.all_know(version, members)
 
     def raft_send(self, what: Method[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Send a command or query. Return its result, or raise its error."""
@@ -383,53 +360,23 @@ class Replicated(ServedMachine):
         Raises:
             Rejected: The query is not valid.
             NotYetSupported: Only other members can run the query.
-            PlainOnly: The caller must send the plain form.
         """
         call = decoded(data)
-        keeps_plain_calls = self.raft_state.keeps_plain_calls
-        method: Method[..., Any]
-        if isinstance(call, ExactCall):
-            if keeps_plain_calls:  # such a cluster accepts the exact form only for built-in queries
-                named_query = self._raft_queries.get(call.name)
-                if named_query is None or not named_query.is_built_in:
-                    raise PlainOnly(KEEPS_PLAIN)
-            check_fit(self.raft_codec, call, members, is_command=False)
-            method = self._raft_queries[call.name]
-            try:
-                typed = self.raft_codec.arguments(call)
-            except Exception as error:
-                raise _query_refusal(error) from error
-        else:
-            method = plain_method(self.raft_codec, call, members, is_command=False)
-            try:
-                typed = method.checked(call.arguments, len(data))
-            except Exception as error:
-                raise _query_refusal(error) from error
-        run = functools.partial(method.run, typed=typed)
-        return self._raft_answer_query(call, run, members, in_callers_context=keeps_plain_calls)
-
-    def _raft_answer_query(
-        self, call: Call | ExactCall, run: Callable[[Any], Any], members: Collection[int], *, in_callers_context: bool
-    ) -> Reply | Failure:
-        """Run an accepted query, and return its encoded result or its error."""
-        if isinstance(call, ExactCall):
-            is_exact_call = True
-            option = call.program  # a query has no program, so the field holds an option
-        else:
-            is_exact_call = False
-            option = ""
+        check_fit(self.raft_codec, call, members, is_command=False)
+        try:
+            typed = self.raft_codec.arguments(call)
+        except Exception as error:
+            raise Rejected(f"the state machine refuses the query: {error}") from error
+        run = functools.partial(self._raft_queries[call.name].run, typed=typed)
+        option = call.program  # a query has no program, so the field holds an option
 
         leases = self.raft_state.leases
         try:
             # A watched query judges leases only by their recorded ages, on which all nodes agree.
-            leases.ignores_clock = option == WATCHED and self.raft_state.is_recorded
-            if in_callers_context:
-                result = self.raft_reading(run, members)
-            else:
-                result = self._raft_in_context(self.raft_reading, run, members)
-            if is_exact_call:
-                with contextlib.suppress(TypeError):  # the plain form below may still hold the result
-                    return Reply(self.raft_codec.encode_result(result, by_columns=option == WANTS_COLUMNS))
+            leases.ignores_clock = option == WATCHED
+            result = self._raft_in_context(self.raft_reading, run, members)
+            with contextlib.suppress(TypeError):  # the plain form below may still hold the result
+                return Reply(self.raft_codec.encode_result(result, by_columns=option == WANTS_COLUMNS))
             return Reply(encode_in_order(result))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             if failure := self._raft_detached_failure(error):
@@ -446,11 +393,12 @@ class Replicated(ServedMachine):
         self._raft_in_context(lambda: None)  # the first call records `_raft_decimal`
 
     def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
+        if not self.raft_state.is_recorded:  # a member of 0.9.0 computes another digest of such a state
+            raise SnapshotDeferred("the state has no digest until a member has announced its program")
         return state_writing.content(self.raft_state, {} if parts is None else parts)
 
     def raft_program(self) -> str:
-        state = self.raft_state
-        return state.programs.shared_id(state.interface, state.code)
+        return self.raft_state.interface.interface_id
 
     def _raft_version(self) -> str:
         return f"{self.raft_program()}-{self.raft_state.code}".rstrip("-")
@@ -646,20 +594,20 @@ class Replicated(ServedMachine):
             self._raft_apply_report(note)
 
     def _raft_apply_report(self, report: Report) -> None:
-        """Record a reported version, and begin version 3 of the state once all members know it.
+        """Record a reported version, and begin version 3 of the state once the report's members know it.
 
         `report.node` is a key of `State.versions`. The key `CALLS` stands for the form of calls, and `CLUSTER` for the state.
         """
         state = self.raft_state
-        asks_for_plain_calls = report == Report(CALLS, PLAIN_VERSION)
+        asks_for_plain_calls = report == Report(CALLS, PLAIN_CALLS)
         if asks_for_plain_calls and state.version >= TRACKED:
             return  # a late report must not switch the cluster back to plain calls
         is_about_state = report.node == CLUSTER
         if is_about_state and state.is_exact:
             return  # a late report must not lower the version of the state
         self.raft_versions[report.node] = report.version
-        if not state.is_exact and self.raft_all_know(EXACT, report.members):
-            state_reading.become_exact(state)
+        if not state.is_exact and state.all_know(EXACT, report.members):
+            old_snapshots.become_exact(state)
 
     def snapshot(self) -> Iterator[bytes]:
         return state_writing.snapshot(self.raft_state)
@@ -684,10 +632,6 @@ class Replicated(ServedMachine):
 
 async def _raise(error: Exception) -> None:
     raise error
-
-
-def _query_refusal(error: Exception) -> Rejected:
-    return Rejected(f"the state machine refuses the query: {error}")
 
 
 def _reply_or_copy(machine: Replicated, result: object, *, wants_plain: bool) -> object:

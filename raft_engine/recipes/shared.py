@@ -88,9 +88,6 @@ class _Named(Recipe[Owner_co]):
 
         Returns:
             Whether the name existed.
-
-        Raises:
-            NotYetSupported: A member runs raft_engine 0.2.
         """
         return self._shared._delete_name(self._kind, self.name)
 

@@ -26,7 +26,7 @@ import msgspec
 
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.calling.waiting import Watch
-from raft_engine.recipes.definition.calls import recipe_command
+from raft_engine.recipes.definition.calls import renewal
 from raft_engine.recipes.replicated import Replicated, command, query
 from raft_engine.recipes.stored.leases import Lease
 from raft_engine.recipes.stored.state import TRACKED
@@ -34,12 +34,7 @@ from raft_engine.recipes.values.plain import encode_in_order
 
 CLAIMS: Final = "\0claims/"
 """The claims of a queue are stored in `Shared.dicts`, under this prefix and the queue's name. A
-separate attribute would be missing from the snapshots of earlier versions.
-"""
-READS_GRANTS: Final = "g"
-"""A waiter asks for a `Grant` by ending its name with this letter. Earlier clients end theirs with
-a hexadecimal digit, and earlier members ignore the letter. A new query, parameter or field would
-change the program of every subclass, and members with different programs refuse some calls.
+separate attribute would change the stored state, and the id of every program.
 """
 _OLDEST_ITEM: Final = (0, 0)
 """The `token` and `expired` that name no claim, so that `_queue_claim` claims the oldest item."""
@@ -114,7 +109,7 @@ class Turn(msgspec.Struct, frozen=True):
 
     Attributes:
         must_ask: Whether the waiter has to ask for the lock again. That is so if the lock is free, has
-            expired or was passed to the waiter, or if the waiter has lost its place.
+            expired, or if the waiter has lost its place.
         expired: `changed` of the holder's lease if that has expired, else 0.
         holder: The holder, if it is in the waiter's process.
     """
@@ -203,7 +198,7 @@ class SharedState(Replicated):
                 live_waiters = [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in expired_keys]
                 self._raft_keep_waiters(name, live_waiters)
 
-        # Members before version 5 do not free such a lock, and all members must apply the entry alike.
+        # A note from before version 5 freed no such lock, and a replay must give the same state.
         if self.raft_state.version < TRACKED:
             return
         for name, held in [*_lock_states(self.locks)]:  # a copy, because the loop removes locks
@@ -261,14 +256,11 @@ class SharedState(Replicated):
         Returns:
             A `Grant` if the lock was passed to the waiter, or a `Turn` if the waiter has to ask again.
             While it has to wait, a string: the holder if that is in the same process, else "".
-            A waiter without `READS_GRANTS` gets a `Turn` in all three cases.
         """
         held = self.locks.get(name)
         if held is None:
             return Turn(must_ask=True)
         if held.owner == owner:
-            if not owner.endswith(READS_GRANTS):
-                return Turn(must_ask=True)
             place_leases = self.raft_state.leases.recorded.waiters.get(name, {})
             newest_index = max(held.token, held.changed, *place_leases.values())
             grant: Grant = (held.token, held.changed, newest_index)
@@ -278,12 +270,9 @@ class SharedState(Replicated):
 
         # Another caller holds the lock, and its lease has not expired.
         local_holder = held.owner if process_of(held.owner) == process_of(owner) else ""
-        has_queue = self.has_sessions  # without sessions, the members may be too old to keep a queue
-        has_lost_place = has_queue and all(waiter.owner != owner for waiter in held.waiting)
+        has_lost_place = all(waiter.owner != owner for waiter in held.waiting)
         if has_lost_place:
             return Turn(must_ask=True, holder=local_holder)
-        if not owner.endswith(READS_GRANTS):
-            return Turn(must_ask=False, holder=local_holder)
         return local_holder
 
     @query
@@ -360,7 +349,7 @@ class SharedState(Replicated):
         self._forget_if_empty(self.queues, name)
         return item
 
-    @recipe_command(since=3)
+    @command
     def _delete_name(self, kind: Kind, name: str) -> bool:
         claim_tokens = [*self.dicts.get(CLAIMS + name, ())] if kind == "queues" else []
         for token in claim_tokens:
@@ -369,10 +358,10 @@ class SharedState(Replicated):
         return had_value or bool(claim_tokens)
 
     def _forget_if_empty(self, values: Values, name: str) -> None:
-        if self.raft_state.is_exact and not values.get(name):  # members of version 2 keep the name of an empty value
+        if self.raft_state.is_exact and not values.get(name):  # an entry of version 2 kept the name of an empty value
             values.pop(name, None)
 
-    @recipe_command(since=3)
+    @command
     def _queue_claim(self, name: str, ttl_ms: int, token: int, expired: int) -> Claim | None:
         """Take over the claim `token` if its lease is still the one that the caller saw expire.
 
@@ -391,11 +380,11 @@ class SharedState(Replicated):
         self._raft_set_claim(name, self.index, Claimed(item, attempt, self.index, ttl_ms))
         return Claim(item, self.index, attempt)
 
-    @recipe_command(since=3)
+    @command
     def _queue_ack(self, name: str, token: int) -> bool:
         return self._raft_set_claim(name, token, None)
 
-    @recipe_command(since=3, is_renewal=True)
+    @renewal
     def _queue_renew(self, name: str, token: int) -> bool:
         claimed = self._raft_claim(name, token)
         if claimed is None:
@@ -403,7 +392,7 @@ class SharedState(Replicated):
         self._raft_set_claim(name, token, claimed._replace(changed=self.index))
         return True
 
-    @recipe_command(since=3)
+    @command
     def _queue_release(self, name: str, token: int, delay_ms: int) -> bool:
         """End a claim, and let its item be claimed again after `delay_ms`.
 
@@ -435,12 +424,12 @@ class SharedState(Replicated):
             del self.dicts[CLAIMS + name]
         return was_there
 
-    @recipe_command(is_renewal=True)
+    @renewal
     def lock_take(self, name: str, owner: str, ttl_ms: int, expired: int) -> LockState:
-        """Take a lock that is free, or whose lease is still the one that the caller saw expire.
+        """Renew a lock, and return its state.
 
-        `expired` is the index of that lease. Return the lock's state. This command also renews a lock.
-        It is used to take a lock only while some member lacks `lock_queue`.
+        The command also takes a lock that is free, or whose lease still has the index `expired`. Logs of version 1
+        take their locks in this way.
         """
         held = self.locks.get(name)
         if held is None:
@@ -480,7 +469,7 @@ class SharedState(Replicated):
         self.raft_state.leases.start(held.changed)
         return held
 
-    @recipe_command(since=4)
+    @command
     def _lock_wait(self, name: str, owner: str, ttl_ms: int, expired: int) -> int:
         """Run `lock_queue`, with a lease on the place in the queue. Return the token, or 0."""
         held = SharedState.lock_queue(self, name, owner, ttl_ms, expired)
@@ -489,7 +478,7 @@ class SharedState(Replicated):
         self._lock_stay(name, owner, ttl_ms)
         return 0
 
-    @recipe_command(since=4, is_renewal=True)
+    @renewal
     def _lock_stay(self, name: str, owner: str, ttl_ms: int) -> None:
         """Renew the places of this waiter and of the others in its process."""
         waiter = Waiter(owner, ttl_ms)
@@ -498,7 +487,7 @@ class SharedState(Replicated):
             leases.recorded.waiters.setdefault(name, {})[_key_of(waiter)] = self.index
             leases.start(self.index)
 
-    @recipe_command(since=4)
+    @command
     def _lock_revoke(self, name: str) -> bool:
         return name in self.locks and SharedState.lock_release(self, name, self.locks[name].owner)
 

@@ -42,11 +42,8 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
     """Return an iterator over the current result of `read(*args, **kwargs)`, and then its changes.
 
     The query runs again only after an entry was applied, so it must depend on the state alone.
-    Members before 0.5.0 answer a watch too, but they also run its query while nothing is written,
-    and send a value of more than 4 KiB again every second.
     When you watch a lock, it appears as expired once the leader has recorded that, usually within half
-    a second. With members before 0.5.0, or with plain calls (the encoding that older members
-    understand), an expired holder may briefly reappear.
+    a second.
     To follow the leader, use `Raft.leader_changes`.
 
     Args:
@@ -256,8 +253,7 @@ def _content_of(value: Any, *, has_order: bool) -> Hashable:
     for NaN and for objects without `__eq__`, and an application's `__eq__` may ignore the field that has changed.
 
     Args:
-        has_order: Whether the order of a dict counts. It may differ between members with plain calls, which use the
-            plain msgpack of older members.
+        has_order: Whether the order of a dict counts. It does not in a result that only the plain form can hold.
     """
     cls: type = type(value)
     if cls in SCALARS:

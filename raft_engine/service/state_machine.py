@@ -52,21 +52,10 @@ T = TypeVar("T")
 logger = logging.getLogger("raft_engine.node")
 
 
-def _never() -> bool:
-    return False
-
-
 class InThread(Generic[T]):
-    """A function for `ServiceMachine.look` that may take long, and so does not run on the event loop.
+    """A function for `ServiceMachine.look` that may take long, and so does not run on the event loop."""
 
-    Attributes:
-        unless: Returns True if the function should run on the loop after all. `look` calls it just
-            before the function, so that the answer can depend on the current state.
-            The recipes use it where the application may rely on the loop's thread (`recipes/member.py`).
-    """
-
-    def __init__(self, function: Callable[[Any], T], unless: Callable[[], bool] = _never) -> None:
-        self.unless = unless
+    def __init__(self, function: Callable[[Any], T]) -> None:
         self._function = function
 
     def __call__(self, machine: Any) -> T:
@@ -250,38 +239,16 @@ class ServiceMachine:
         """Call `function` with the application's state machine while no entry is applied. Return
         its result.
 
-        Where the function runs depends on its kind:
-
-            function                            runs in a thread
-            an ordinary function                while `is_slow`
-            `InThread`, and `unless()` is true  while `is_slow`, if entries are applied in a thread too
-            any other `InThread`                always
-
-        The loop must not block, so a function that finds the gate taken also runs in a thread.
+        An `InThread` always runs in a thread. An ordinary function is expected to be as fast as the commands, so it does
+        only while `is_slow`, or if it finds the gate taken, because the loop must not block.
         """
-        if not isinstance(function, InThread):
-            needs_thread = self.is_slow  # an ordinary read is expected to be as fast as the commands
-        elif function.unless():
-            needs_thread = self.is_slow and self._applies_in_thread()
-            if self._gate.locked():  # the function may rely on the loop's thread, so first wait for the gate
-                await self._wait_for_gate()
-        else:
-            needs_thread = True
-
+        needs_thread = isinstance(function, InThread) or self.is_slow
         if needs_thread or not self._gate.acquire(blocking=False):
             return await self._look_in_thread(function)
         try:
             return function(self.inner)
         finally:
             self._gate.release()
-
-    def _applies_in_thread(self) -> bool:
-        """Return whether the engine would apply entries in a thread now."""
-        return hasattr(self, "may_take_long") and self.may_take_long()
-
-    async def _wait_for_gate(self) -> None:
-        """Wait until the present holder of the gate has released it, without blocking the loop."""
-        await self._look_in_thread(lambda _machine: None)
 
     async def _look_in_thread(self, function: Callable[[Any], T]) -> T:
         def locked() -> T:

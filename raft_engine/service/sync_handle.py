@@ -81,7 +81,7 @@ class SyncRaft:
                 self._reading.reset(reset_token)
 
         # The wrapper must run where `function` would, on the loop or in a thread.
-        wrapped = InThread(reading, function.unless) if isinstance(function, InThread) else reading
+        wrapped = InThread(reading) if isinstance(function, InThread) else reading
         return self.run(lambda raft: raft.read(wrapped, timeout_s=timeout_s))
 
     def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:

@@ -97,8 +97,7 @@ class MemoryCluster:
     def _announce(self) -> None:
         """Write the entries in which the members tell each other what they run.
 
-        A member writes version reports, and an announcement of its program. The announcement may have to wait until the
-        reports are applied (`due_entries`), so each member is asked twice.
+        A state of 0.2.0 takes announcements only after all reports (`due_entries`), so each member is asked twice.
         """
         for _ in range(2):
             for node, machine in self.nodes.items():

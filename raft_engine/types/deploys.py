@@ -7,9 +7,7 @@ from typing import Final
 import msgspec
 
 ASK_NEEDS: Final = -1
-"""The value of `StatusHello.digest_at` that asks for `Needs` instead of a digest. Releases before
-0.6.0 answer with their `program` alone.
-"""
+"""The value of `StatusHello.digest_at` that asks for `Needs` instead of a digest."""
 
 
 class SetAside(msgspec.Struct, frozen=True):
@@ -35,11 +33,11 @@ class Needs(msgspec.Struct, frozen=True):
 
     Attributes:
         program: The name of the member's state machine, as in a `DigestAnswer`.
-        readers: For each attribute that has changed, the commands that read it. None before 0.6.0.
+        readers: For each attribute that has changed, the commands that read it.
     """
 
     program: str = ""
-    readers: dict[str, list[str]] | None = None
+    readers: dict[str, list[str]] = {}
 
     @property
     def interface_id(self) -> str:

@@ -49,9 +49,7 @@ PARTS = {
     ),
     "locks": Part(
         _files("raft_engine/recipes/", "locks calling/waiting"),
-        _files(
-            "tests/recipes/test_", "lock_timing lock_grants outages leaving exit waiting leases locks queues plain_calls"
-        ),
+        _files("tests/recipes/test_", "lock_timing lock_grants outages leaving exit waiting leases locks queues"),
     ),
     "queues": Part(
         _files("raft_engine/recipes/", "queues shared_state stored/leases"),

@@ -4,7 +4,6 @@ import pytest
 
 from raft_engine.api import session
 from raft_engine.recipes.calling import once
-from raft_engine.recipes.versions import announcing
 from tests.polling import DEADLINE_S
 from tests.service.conftest import started
 from tests.steady_clock import steady_clock
@@ -14,10 +13,7 @@ __all__ = ["started", "steady_clock"]
 
 @pytest.fixture(autouse=True)
 def patient_calls(monkeypatch):
-    """Keeps a slow member from changing the outcome of a call.
+    """Keeps a slow member from changing the outcome of a call."""
 
-    A member whose report is late counts as an older one. A client waits for the reports during one attempt only.
-    """
     monkeypatch.setattr(once, "WITHIN_S", DEADLINE_S)
-    monkeypatch.setattr(announcing, "REPORTS_S", DEADLINE_S)
     monkeypatch.setattr(session, "ATTEMPT_S", DEADLINE_S / 4)  # only attempts with equal limits share a request

@@ -6,7 +6,7 @@ from tests.core.builder import at, entry
 
 
 class Node:
-    """By default it is the only member, and has reported that it knows version 3."""
+    """By default it is the only member, in a state of version 3, which takes plain entries and needs no program."""
 
     def __init__(self, cls, *, is_exact=True):
         self.machine = cls()

@@ -200,13 +200,37 @@ def test_no_constructor_runs_again(cls):
     assert ({repr(value)}, 1150, []) == (echoed(cls, value), value.cents, BUILT)
 
 
-def test_the_call_of_an_earlier_client_is_converted_once_by_its_member():
+def test_a_call_in_the_plain_form_is_refused():
     cls = echo_class(Order)
-    cluster = MemoryCluster({1: cls, 2: cls})
-    BUILT.clear()
-    reply = cluster.call(1, cls.encode("echo", {"value": {"cents": 1000}}, now_ms=10**15))[2]
-    assert ("Order(cents=1150)", 1) == (cluster.restarted(cls, None).seen, len(BUILT))
-    assert (1150, cluster.clock.now_ms) == (msgspec.msgpack.decode(reply.value)["cents"], cluster.nodes[2].now_ms)
+    cluster = MemoryCluster({1: cls})
+    with pytest.raises(Rejected, match="plain form"):
+        cluster.call(1, cls.encode("echo", {"value": {"cents": 1000}}, now_ms=1))
+    with pytest.raises(Rejected, match="plain form"):
+        cluster.nodes[1].raft_outcome(cls.encode("ask", {"value": {"cents": 1000}}, now_ms=1))
+
+
+def test_an_object_of_a_subclass_that_was_defined_after_the_first_call_is_refused():
+    @dataclasses.dataclass
+    class Event:
+        name: str
+
+    app = in_memory(echo_class(Event))
+    app.echo(Event("sale"))
+
+    @dataclasses.dataclass
+    class Refund(Event):
+        amount: int
+
+    with pytest.raises(TypeError, match="import the subclass"):
+        app.echo(Refund("refund", 500))
+    assert repr(Event("sale")) == app.seen
+
+
+def test_an_object_with_a_part_that_cannot_be_encoded_is_refused():
+    ticket = Reduced("1A")
+    object.__setattr__(ticket, "guard", threading.Lock())
+    with pytest.raises(TypeError, match="cannot be sent"):
+        in_memory(echo_class(Ticket)).echo(ticket)
 
 
 def test_a_plain_entry_is_applied_although_its_validator_refuses_it_today():
@@ -339,8 +363,6 @@ def test_a_command_has_the_name_of_its_attribute():
     cluster.client(Account).deposit(100)
     restored = cluster.restarted(Account, cluster.snapshot(1))
     assert (100, [100]) == (restored.cents, restored._calls)
-    with pytest.raises(Rejected, match=r"functools\.wraps"):
-        cluster.call(1, Account.encode("wrapper", {"cents": 1}, now_ms=1))
 
 
 def test_a_command_calls_that_of_its_base_class():

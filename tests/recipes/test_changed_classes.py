@@ -44,11 +44,12 @@ def restored(monkeypatch):
         exec(compile(SOURCE.format(definition), "jobs", "exec", dont_inherit=True), vars(module))
         return module
 
-    def restore(before, after, version):
+    def restore(before, after, version, *, is_whole=True):
         chunks = [stored.states(f"v{version}/jobs")[before]]
         new = load(after).Jobs()
         new.restore(chunks, BEFORE_LOG)
-        assert [*new.snapshot()]
+        if is_whole:
+            assert [*new.snapshot()]
         return new.jobs
 
     return restore
@@ -81,7 +82,8 @@ OPENED_BY_0_3 = {
 @pytest.mark.parametrize("change", OPENED_BY_0_3)
 def test_a_snapshot_that_0_3_opened_opens(restored, change):
     before, after, is_right = OPENED_BY_0_3[change]
-    assert is_right(restored(before, after, 3)[0])
+    is_whole = change != "a model's required field"  # no snapshot takes an object that lacks such a field
+    assert is_right(restored(before, after, 3, is_whole=is_whole)[0])
 
 
 @pytest.mark.parametrize("change", ["a factory that varies", "a removed slot", "a removed subclass"])

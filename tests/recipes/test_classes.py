@@ -20,9 +20,8 @@ import pytest
 
 from raft_engine import BEFORE_LOG, Refused, Rejected
 from raft_engine.errors import Damaged
-from raft_engine.recipes import NotYetSupported, Replicated, Shared, command, query
+from raft_engine.recipes import Replicated, Shared, command, query
 from raft_engine.recipes.values.exact import NESTING_MAX
-from raft_engine.recipes.versions.admission import entry_for
 from raft_engine.testing.drawn_arguments import draw
 from raft_engine.testing.replicated import check_replicated, in_memory
 from tests.recipes.golden import stored
@@ -297,13 +296,6 @@ async def test_names_go_when_they_are_empty_or_deleted(raft):
     for kind in (shared.counter, shared.dict, shared.set, shared.queue):
         assert [True, False] == [await kind("deleted").delete(), await kind("deleted").delete()]
     assert [{}] * 4 == [shared.counters, shared.dicts, shared.sets, shared.queues]
-
-
-def test_deleting_waits_for_every_member():
-    node = Node(Shared, is_exact=False)
-    node.call("", node=-1, version=3, members=[1, 2])
-    with pytest.raises(NotYetSupported, match=r"yet on node 2"):
-        entry_for(node.machine.raft_codec, Shared.encode("_delete_name", {"kind": "sets", "name": "a"}, now_ms=1), [1, 2], 1)
 
 
 @pytest.mark.slow

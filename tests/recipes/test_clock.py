@@ -9,11 +9,10 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
-from raft_engine import NotYetSupported, Replicated, command, connect, reset_time
+from raft_engine import Replicated, command, connect, reset_time
 from raft_engine.api.exactly_once import OPEN
 from raft_engine.recipes import member
 from raft_engine.recipes.calling.clock import not_ahead
-from raft_engine.recipes.versions import announcing
 from raft_engine.server.node import Node
 from raft_engine.server.node_config import load_node_config
 from raft_engine.service.served_class import ServedHost
@@ -82,9 +81,3 @@ def test_a_reset_only_goes_back_and_is_replayed(moved_ms):
     cluster.clock.now_ms += moved_ms
     reset_time(cluster.client(Timed))
     assert before_ms + min(moved_ms, 0) == cluster.restarted(Timed, None).now_ms
-
-
-def test_a_reset_waits_for_every_member(monkeypatch):
-    monkeypatch.setattr(announcing, "RECIPES_VERSION", 4)
-    with pytest.raises(NotYetSupported, match="reset_time"):
-        reset_time(MemoryCluster({1: Timed}).client(Timed))

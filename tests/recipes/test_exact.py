@@ -23,6 +23,7 @@ import pytest
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.recipes import Replicated, command
 from raft_engine.recipes.definition.calls import Failure
+from raft_engine.recipes.stored.state_writing import content
 from raft_engine.recipes.values import exact
 from tests.core.builder import at
 from tests.recipes.nodes import Node
@@ -171,7 +172,7 @@ def test_a_node_that_restarts_equals_one_that_never_did(seed, monkeypatch):
             restarted.restart(chunk_bytes=chance.choice([1, 50, 10**6]))
         pictures = [picture([getattr(node.machine, name) for name in names], {}) for node in (steady, restarted)]
         assert pictures[0] == pictures[1]
-    assert [*steady.machine.raft_content()] == [*restarted.machine.raft_content()]
+    assert [*content(steady.machine.raft_state, {})] == [*content(restarted.machine.raft_state, {})]
 
 
 class Box(Replicated):

@@ -247,13 +247,13 @@ def test_an_old_result_is_forgotten_but_its_write_is_not(cluster):
     jobs.put(item)
     jobs.put("next")
     take = write_data(cluster.call(1, OPEN)[1], 1, 1, Shared.encode("queue_take", {"name": "jobs"}, now_ms=0))
-    cluster.call(1, take)
+    cluster.write(take)
     for seconds, is_kept in ((0, True), (600, True), (60, False)):
         cluster.clock.advance(seconds)
         node.raft_announcer.forget_results()
         assert is_kept == (item.encode() in b"".join(node.snapshot()))
     assert b"".join(node.raft_content()) == b"".join(cluster.nodes[2].raft_content())
-    assert (OutcomeUnknown, "next") == (type(cluster.call(1, take)[1].error), jobs.take())
+    assert (OutcomeUnknown, "next") == (type(cluster.write(take)[1].error), jobs.take())
 
 
 @pytest.mark.parametrize("change", ["dropped session", "raised floor", "restore"])
@@ -262,12 +262,12 @@ def test_forgetting_results_never_changes_a_digest(cluster, change):
     sessions = [cluster.call(1, OPEN)[1] for _ in range(2)]
     _, earlier = cluster.snapshot(1)
     for session in sessions:
-        cluster.call(1, write_data(session, 1, 1, take))
+        cluster.write(write_data(session, 1, 1, take))
     node.raft_announcer.forget_results()
     if change == "dropped session":
         node.raft_state.sessions.replace(b"\x90")
     elif change == "raised floor":
-        cluster.call(1, write_data(sessions[0], 2, 2, take))
+        cluster.write(write_data(sessions[0], 2, 2, take))
     else:
         node.restore(earlier, node.applied())
     before = b"".join(node.raft_content())

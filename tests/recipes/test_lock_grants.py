@@ -8,9 +8,7 @@ from collections import Counter
 import pytest
 
 from raft_engine import Shared
-from raft_engine.recipes import shared_state
 from raft_engine.recipes.calling.clock import reset_time
-from raft_engine.recipes.definition.calls import NotYetSupported
 from tests.recipes import virtual_time
 from tests.recipes.virtual_time import PROMPT, START, Fate, Job, at, in_virtual_time, no_quorum, no_reply, now, stall
 
@@ -108,21 +106,6 @@ async def test_a_waiter_that_overtook_another_leaves_the_renewals_to_it():
     job.client.plan("_lock_wait", Fate(request_s=0.5))
     await visits(job, 2)
     assert [2] == job.client.moments("_lock_stay")
-
-
-@in_virtual_time
-async def test_waiters_ask_for_the_lock_if_their_member_sends_no_grants(monkeypatch):
-    monkeypatch.setattr(shared_state, "READS_GRANTS", "unknown")
-    job = occupied(until=2 * STEP)
-    job.client.plan("_lock_wait", Fate(request_s=STEP))
-    assert [3 * STEP, 2 * STEP] == await visits(job, 2)
-
-
-@in_virtual_time
-async def test_a_waiter_without_a_lease_on_its_place_asks_for_the_lock():
-    job = occupied(until=STEP)
-    job.client.plan("_lock_wait", then=Fate(NotYetSupported()))
-    assert STEP == await visit(job)
 
 
 # -- the lease of one waiter -----------------------------------------------------------------------

@@ -12,17 +12,7 @@ from raft_engine.api.call_style import BLOCKING
 from raft_engine.common.system.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, Refused
 from raft_engine.recipes.calling.waiting import GRACE_S
-from raft_engine.recipes.definition.calls import NotYetSupported
-from raft_engine.recipes.member import MemberClient
-from tests.recipes.virtual_time import PROMPT, Client, Fate, Job, at, in_virtual_time, no_quorum, no_reply, now, stall
-
-
-class Member(Client, MemberClient):
-    all_know_sessions = True
-
-
-class MemberAmongOldOnes(Client, MemberClient):
-    all_know_sessions = False
+from tests.recipes.virtual_time import PROMPT, Fate, Job, at, in_virtual_time, no_quorum, no_reply, now, stall
 
 
 @pytest.fixture
@@ -84,28 +74,6 @@ async def test_a_caller_gives_up_after_three_expired_grants():
     job.client.plan("_lock_wait", *[Fate(reply_s=8)] * 3)
     with pytest.raises(LockLost, match="ttl_s"):
         await job.lock().acquire()
-
-
-@pytest.mark.parametrize(
-    ("client", "command"), [(Client, "lock_queue"), (Member, "lock_queue"), (MemberAmongOldOnes, "lock_take")]
-)
-@in_virtual_time
-async def test_a_waiter_falls_back_to_the_newest_command_that_all_members_have(client, command):
-    job = Job(client=client)
-    job.client.plan("_lock_wait", then=Fate(NotYetSupported()))
-    job.occupy(until=3)
-    async with job.lock():
-        assert ["_lock_wait", command, command] == [sent.name for sent in job.client.sent if sent.name != "watch"]
-
-
-@in_virtual_time
-async def test_a_waiter_among_older_members_gets_a_token_of_its_own():
-    job = Job()
-    job.client.plan("_lock_wait", then=Fate(NotYetSupported()))
-    job.occupy(until=3)
-    former = job.inspect().token
-    async with job.lock() as lock:
-        assert former < lock.token == job.inspect().token
 
 
 # -- waiting ---------------------------------------------------------------------------------------

@@ -27,10 +27,6 @@ async def three(tmp_path):
     services = Services(tmp_path)
     shared = {node_id: Shared() for node_id in services.members}
     await asyncio.gather(*(services.start(node_id, state_machine=shared[node_id]) for node_id in shared))
-    for node_id, raft in services.rafts.items():
-        await raft.wait(DEADLINE_S).metrics(
-            lambda _, one=shared[node_id]: one.raft_all_know(2, shared), "the reports of all"
-        )
     yield [*shared.values()]
     await services.stop()
 

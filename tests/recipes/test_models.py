@@ -86,7 +86,6 @@ def test_a_dict_becomes_a_model_only_if_no_other_option_takes_it(cluster):
 def test_a_client_catches_the_validation_error_of_a_command(cluster):
     with pytest.raises(pydantic.ValidationError, match="valid URL") as caught:
         cluster.client(Hooks).parse("none")
-    assert isinstance(caught.value, RuntimeError)
     assert "valid URL" in caught.value.json()
     assert str(caught.value) == str(pickle.loads(pickle.dumps(caught.value)))
 

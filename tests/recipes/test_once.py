@@ -13,10 +13,8 @@ from raft_engine.api.call_style import AWAITED
 from raft_engine.api.exactly_once import OPEN, Expired, write_data
 from raft_engine.recipes import Replicated, Shared, command
 from raft_engine.recipes.calling import once
-from raft_engine.recipes.versions import announcing
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
 from tests.core.builder import at, entry
-from tests.polling import DEADLINE_S
 from tests.recipes.golden import make_states, stored
 from tests.service.services import Services
 
@@ -116,29 +114,16 @@ def test_a_report_of_a_version_is_checked_and_may_be_repeated():
     assert {-1: 2} == seats.versions
 
 
-class Older(Shared):
-    """A member of the version without sessions: it reports nothing, and cannot apply them."""
-
-    async def announce(self, raft):
-        """Report nothing."""
-
-    def _raft_apply_one(self, item):
-        assert item.data[:1] != OPEN[:1], "this version does not know sessions"
-        return super()._raft_apply_one(item)
-
-
 @pytest.mark.slow
-async def test_sessions_begin_when_every_member_knows_them(services, monkeypatch):
-    monkeypatch.setattr(announcing, "REPORTS_S", 0.1)
-    await asyncio.gather(services.start(1, 2, state_machine=Shared), services.start(3, state_machine=Older))
-    new = services.rafts[1].state_machine
-    assert [1, 2] == [await new.counter("hits").add() for _ in range(2)]
-    assert not new.has_sessions
-    await services.stop(3)
-    await services.start(3, state_machine=Shared)
-    await services.rafts[1].wait(DEADLINE_S).metrics(lambda _: new.raft_all_know(2, services.members), "the reports of all")
-    assert 3 == await new.counter("hits").add()
-    assert new.has_sessions
+async def test_a_command_has_a_session_before_every_member_has_announced_its_program(services):
+    class Silent(Shared):
+        async def announce(self, raft):
+            """Announce nothing."""
+
+    await asyncio.gather(services.start(1, 2, state_machine=Shared), services.start(3, state_machine=Silent))
+    shared = services.rafts[1].state_machine
+    assert 1 == await shared.counter("hits").add()
+    assert 1 == len(shared.raft_state.sessions)
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from raft_engine.api.call_style import BLOCKING
-from raft_engine.recipes import NotYetSupported, Shared, command, queues
+from raft_engine.recipes import Shared, command, queues
 from raft_engine.recipes.calling import waiting
 from raft_engine.testing.memory_cluster import Clock, MemoryCluster
 
@@ -77,29 +77,6 @@ def test_an_expired_claim_does_not_make_a_waiting_take_write(cluster, jobs, monk
     cluster.clock.advance(1)
     monkeypatch.setattr(cluster, "write", lambda _: pytest.fail("an entry was written"))
     assert jobs.take(wait_s=0.01) is None
-
-
-def refuse_claims(cluster, monkeypatch, *, until_ms):
-    """Make the cluster refuse commands, as it does until all members have reported their versions."""
-    call = cluster.call
-
-    def call_once_reported(*arguments):
-        if cluster.clock.now_ms < until_ms:
-            raise NotYetSupported("not yet on node 2")
-        return call(*arguments)
-
-    monkeypatch.setattr(cluster, "call", call_once_reported)
-
-
-def test_a_claim_waits_for_the_reports_of_a_new_cluster(cluster, jobs, monkeypatch):
-    refuse_claims(cluster, monkeypatch, until_ms=500)
-    assert "a" == jobs.claim().item
-
-
-def test_a_claim_without_a_time_limit_gives_up_on_an_old_member(cluster, jobs, monkeypatch):
-    refuse_claims(cluster, monkeypatch, until_ms=60_000)
-    with pytest.raises(NotYetSupported):
-        jobs.claim(wait_s=None)
 
 
 @pytest.mark.parametrize("delay_s", [600, waiting.SECONDS_MAX])

@@ -7,8 +7,7 @@ import asyncio
 import pytest
 
 from raft_engine import connect
-from raft_engine.recipes import NotYetSupported, Shared, command, queues
-from tests.service.services import Services
+from raft_engine.recipes import Shared, command
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +40,7 @@ async def test_each_waiting_caller_gets_one_item(shared):
 async def test_waiting_at_an_empty_queue_writes_nothing(shared, services):
     jobs = shared.queue("jobs")
     assert [None] * 3 == [await jobs.take(wait_s=0.05), await jobs.claim(), await jobs.claim(wait_s=0.05)]
-    assert not services.rafts[1].state_machine.has_sessions
+    assert 0 == len(services.rafts[1].state_machine.raft_state.sessions)
 
 
 async def test_a_claim_ends_once(shared, services):
@@ -88,24 +87,3 @@ async def test_a_claim_survives_a_snapshot_and_a_restart(services):
     await services.start()
     jobs = services.rafts[1].state_machine.queue("jobs")
     assert (None, True) == (await jobs.claim(), await jobs.ack(claim.token))
-
-
-class Older(Shared):
-    async def announce(self, raft):
-        """Report what version 0.2.0 does."""
-        await raft.client_write(self.encode("", {"node": -raft.node_id, "version": 2}, now_ms=0), forward=True)
-
-
-@pytest.mark.full
-async def test_claims_wait_until_every_member_knows_them(tmp_path, monkeypatch):
-    monkeypatch.setattr(queues, "REPORTS_S", 0)
-    services = Services(tmp_path, 2)
-    await asyncio.gather(services.start(1, state_machine=Shared), services.start(2, state_machine=Older))
-    try:
-        for shared in (connect(Shared, services.url(1, "")), services.rafts[1].state_machine):
-            await shared.queue("jobs").put("a")
-            with pytest.raises(NotYetSupported, match=r"yet on node 2"):
-                await shared.queue("jobs").claim()
-            assert "a" == await shared.queue("jobs").take(wait_s=None)
-    finally:
-        await services.stop()

@@ -16,7 +16,7 @@ from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from raft_engine.types.deploys import Needs
 from tests.polling import until
-from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, REFUND, version
+from tests.recipes.versions import FEE, FEE_FOR_GOOD, NO_FEE_FLAG, REFUND, version
 from tests.service.services import node_of
 
 RECEIPTS = [("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")]
@@ -55,9 +55,9 @@ async def announced(started, cls):
     return services
 
 
-def objection_to(module, cluster, needs=None):
+def objection_to(module, cluster):
     state = cluster.restarted(module.Served, cluster.snapshot(1)).raft_state
-    needs = needs or Needs(readers=readers(cluster.nodes[2].raft_state))
+    needs = Needs(readers=readers(cluster.nodes[2].raft_state))
     return objection(state, removed_attributes(state, cluster.nodes), 2, needs)
 
 
@@ -140,14 +140,6 @@ def test_an_attribute_cannot_go_if_a_command_needs_its_items(attribute, effect, 
     cluster.client(module.Served).offer("1A")
     cluster.client(module.Served).book(module.Booking(seat="1A"))
     assert fails_without_its_data == ("sold, which the command book may still read" in objection_to(version(), cluster))
-
-
-def test_an_earlier_release_objects_if_it_runs_commands_that_change_the_attribute():
-    cluster, _ = in_use(*FEE)
-    released = Needs(f"{cluster.nodes[2].raft_program()}/values")
-    assert "has_fee, which commands still use" in objection_to(without_flag(), cluster, released)
-    assert "" == objection_to(without_flag(), cluster, Needs(f"{without_flag().Served().raft_program()}/values"))
-    assert "" == objection_to(version(*FEE, *ALLOWED["an attribute that nothing uses any longer"]), cluster, released)
 
 
 @pytest.mark.slow

@@ -110,7 +110,7 @@ def test_a_waiter_that_leaves_is_told_that_it_did_not_hold_the_lock(shared):
 @pytest.mark.parametrize(("owner", "holder"), [("a.2", "a.1"), ("b.1", "")])
 def test_a_waiter_learns_only_of_a_holder_in_its_own_process(shared, owner, holder):
     line_up(shared, "a.1", owner)
-    assert Turn(must_ask=False, holder=holder) == shared._lock_turn("job", owner)
+    assert holder == shared._lock_turn("job", owner)
 
 
 def test_an_expired_lock_has_neither_a_holder_nor_a_token():
@@ -146,13 +146,7 @@ def test_a_note_keeps_a_holder_whose_age_it_does_not_record(shared):
     assert "holder.1" == shared.lock("job").inspect().holder
 
 
-def test_only_a_waiter_that_reads_grants_gets_one(shared):
-    line_up(shared, "a.1", "a.2g")
-    assert (Turn(must_ask=True), "a.1") == (shared._lock_turn("job", "a.1"), shared._lock_turn("job", "a.2g"))
-
-
-def test_a_waiter_that_reads_grants_is_told_that_it_has_lost_its_place(shared, monkeypatch):
-    monkeypatch.setattr(Shared, "has_sessions", True)
+def test_a_waiter_is_told_that_it_has_lost_its_place(shared):
     line_up(shared, "a.1", "c.1g")
     assert Turn(must_ask=True) == shared._lock_turn("job", "b.1g")
 
@@ -194,3 +188,13 @@ def test_the_places_of_a_lock_are_stored_last_after_a_release_as_in_0_5(shared):
 def test_the_interface_is_that_of_0_4():
     """Members with different interfaces refuse some calls, which would fail during an upgrade."""
     assert "d6c8a65680d3" == Shared().raft_program()
+
+
+@pytest.mark.parametrize("name", ["counters", "dicts", "sets", "queues", "locks"])
+@pytest.mark.parametrize("value", [5, ["a"], {"a": 1}])
+def test_a_class_may_keep_its_own_data_under_a_name_of_shared(name, value):
+    with pytest.warns(UserWarning, match="Shared needs"):
+        app = in_memory(type("Own", (Shared,), {"__annotations__": {name: type(value)}, name: value}))
+    assert [] == [*app.raft_leases()]
+    app.raft_time_noted()
+    assert value == getattr(app, name)

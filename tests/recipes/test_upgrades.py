@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine import Damaged, NotYetSupported, Rejected
+from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.recipes.versions.admission import entry_for
 from raft_engine.testing.memory_cluster import MemoryCluster
@@ -149,18 +150,16 @@ def test_a_call_that_no_member_has_is_both_rejected_and_not_yet_supported():
 
 
 def test_a_member_that_is_joining_does_not_count_as_old():
-    new = version(("@command\n    def reserve", "@command(since=2)\n    def reserve"))
-    cluster = MemoryCluster({1: new.Served})
-    cluster.write(entry_for(cluster.nodes[1].raft_codec, new.Served.encode("reserve", {"seat": "1A"}, now_ms=1), [1, 4], 1))
+    cls = version().Served
+    cluster = MemoryCluster({1: cls})
+    codec = cluster.nodes[1].raft_codec
+    cluster.write(entry_for(codec, Request(codec, cls.reserve, {"seat": "1A"}).data, [1, 4], 1))
     assert ["1A"] == [*cluster.nodes[1].by_seat]
 
 
-def test_an_earlier_client_cannot_lose_a_field_at_a_member_that_lacks_it():
-    _, new, cluster = mixed(FIELD)
-    data = new.Served.encode("book", {"booking": {"seat": "1A", "wheelchair": True}}, now_ms=1)
-    for node in (1, 2):
-        with pytest.raises(NotYetSupported, match="no field wheelchair"):
-            cluster.call(node, data)
+def test_a_member_reports_its_since_to_the_members_of_0_9():
+    new = version(("@command\n    def reserve", "@command(since=2)\n    def reserve"))
+    assert 2 == MemoryCluster({7: new.Served}).nodes[7].raft_versions[7]
 
 
 def test_clients_of_both_names_of_a_class_are_served_by_both_members():

@@ -1,4 +1,4 @@
-"""A class has the same id on every Python: recipes/definition/uses.py, `Programs.shared_id`, common/source_hash.py."""
+"""A class has the same id on every Python: recipes/definition/uses.py, common/source_hash.py."""
 
 from __future__ import annotations
 
@@ -6,13 +6,11 @@ import hashlib
 import importlib
 import sys
 
-import msgspec
 import pytest
 
 from raft_engine import Replicated, Shared, command
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.service.program import program_of
-from raft_engine.testing.memory_cluster import MemoryCluster
 from tests.recipes.versions import TEMPLATE, version
 
 LONG_BODY = "print(x, x); " * 60
@@ -106,15 +104,3 @@ def test_the_hashes_of_a_source_are_the_released_ones_and_outlast_its_file(modul
     for _ in range(2):
         assert (of_text, f"Plain/{of_bytes}/snapshot") == (module.App().raft_state.code, program_of(module.Plain()))
         (tmp_path / "hashed.py").write_text("the next version")
-
-
-@pytest.mark.parametrize("is_edited", [False, True])
-def test_members_use_the_id_that_an_earlier_release_computed_from_the_same_source(module, is_edited):
-    released = module.App()
-    state = released.raft_state
-    state.interface = msgspec.structs.replace(state.interface, changes=state.interface.changes | {"pay": ["visits"]})
-    state.code += "edited" * is_edited
-    cluster = MemoryCluster({1: module.App, 2: lambda: released})
-    assert is_edited == (state.interface.id != cluster.nodes[1].raft_program())
-    cluster.restart(2, module.App, None)
-    assert {module.App().raft_program()} == {node.raft_program() for node in cluster.nodes.values()}

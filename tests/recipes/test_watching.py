@@ -15,11 +15,9 @@ from typing import Any
 import pytest
 
 from raft_engine import AccessDenied, AsyncShared, ForwardToLeader, Rejected, Shared, command, connect, query, sync, watch
-from raft_engine.api.call_style import BLOCKING
 from raft_engine.errors import Stopped
 from raft_engine.recipes import LockInfo, watching
 from raft_engine.recipes.client import remote
-from raft_engine.recipes.client.endpoints import Endpoints
 from raft_engine.recipes.definition.calls import NoSuchCall, NotYetSupported
 from raft_engine.service import query_watch
 from raft_engine.testing.memory_cluster import MemoryCluster
@@ -263,21 +261,6 @@ async def test_renewed_polls_carry_only_the_hash_of_a_large_value(one, monkeypat
     assert "y" * 100_000 == await step
 
 
-def test_a_member_that_knows_no_hashes_is_asked_with_pauses(monkeypatch):
-    shop, letters, pauses = sync.connect(Shop, "http://127.0.0.1"), iter("xxxy"), []
-
-    async def post(*_, **_options):
-        return Reply(shop.raft_codec.encode_result(next(letters) * 100_000))
-
-    async def sleep(_style, seconds):
-        pauses.append(seconds)
-
-    monkeypatch.setattr(Endpoints, "post", post)
-    monkeypatch.setattr(type(BLOCKING), "sleep", sleep)
-    changes = watch(shop.watch)
-    assert ("x", "y", [remote.REPEAT_S] * 2) == (next(changes)[0], next(changes)[0], pauses)
-
-
 @slow
 async def test_an_unexpected_error_ends_the_step_and_not_the_watch(started, monkeypatch):
     shop = (await started(1, Shop)).rafts[1].state_machine
@@ -297,9 +280,9 @@ async def test_a_poll_learns_that_other_members_have_its_query(started):
     await services.stop(2)
     await services.start(2, state_machine=NewerShop)
     await client_of(services, 2).put("apples", 1)
-    data = watch(client_of(services, kind=NewerShop).is_open)._request.plain()
+    data = watch(client_of(services, kind=NewerShop).is_open)._request.data
     await services.rafts[1].state_machine.stock("apples")
-    with pytest.raises(NotYetSupported, match="other members have it"):
+    with pytest.raises(NotYetSupported, match="not yet on node 1"):
         await services.rafts[1].run(lambda raft: raft.value_queries.changed(data, b"", DEADLINE_S, True))
 
 

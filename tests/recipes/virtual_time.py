@@ -14,6 +14,7 @@ from raft_engine import AsyncShared, Shared
 from raft_engine.errors import OutcomeUnknown, Refused
 from raft_engine.recipes import locks, queues
 from raft_engine.recipes.calling import leaving, waiting
+from raft_engine.recipes.calling.codec import decode_any_call
 from raft_engine.recipes.definition.calls import as_reply
 from raft_engine.testing.memory_cluster import MemoryClient, MemoryCluster
 from raft_engine.types.outcomes import Refusal, RefusalCode
@@ -105,6 +106,10 @@ class _LoopClock:
         return round(asyncio.get_running_loop().time() * 1000)
 
 
+def arguments_of(request):
+    return request._codec.arguments(decode_any_call(request.data))
+
+
 class Client(MemoryClient):
     """A client that records its commands and watches, and gives each the fate that a test has planned."""
 
@@ -127,7 +132,7 @@ class Client(MemoryClient):
         async def call():
             return await self.style.result(MemoryClient.call(self, request))
 
-        return self.style.run(self._send(request.method.name, request._arguments, call))
+        return self.style.run(self._send(request.method.name, arguments_of(request), call))
 
     def watch(self, request, unless, wait_s):
         async def watch():

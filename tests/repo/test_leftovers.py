@@ -9,6 +9,26 @@ from tests.repo.tree import ROOT
 # Each row has a file, the text in it that marks the leftover, and the reason.
 LEFTOVERS = [
     (
+        "raft_engine/recipes/locks.py",
+        "READS_GRANTS",
+        "A member of 0.9.0 passes a lock to a waiter without a further request only if the waiter's name ends with this letter.",
+    ),
+    (
+        "raft_engine/recipes/versions/announcing.py",
+        "commands_version",
+        "A member of 0.9.0 refuses a command with `since` until every member has reported that number.",
+    ),
+    (
+        "raft_engine/recipes/replicated.py",
+        "raise SnapshotDeferred",
+        "A member of 0.9.0 computes another digest of a state below version 4, and would count as diverged.",
+    ),
+    (
+        "raft_engine/management/routes/calls.py",
+        "_Version",
+        "A client of 0.9.0 sends this field with each call.",
+    ),
+    (
         "raft_engine/transport/forwarding.py",
         "NO_SPACE_RESULT",
         "As a leader and as a forwarding node, 0.9.0 tells a full store from an overload only by this result.",

@@ -12,6 +12,7 @@ import pytest
 from raft_engine import AsyncShared, Shared, connect, sync
 from raft_engine.errors import Stopped
 from raft_engine.management.http.parser import ParsingConnection
+from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.definition.program import Program
 from raft_engine.service.local_results import LocalResults
 from tests.polling import until
@@ -75,14 +76,18 @@ async def alone_and_together(raft, queries):
     return [one.status_code for one in alone], [read.kwargs for read in raft.read.call_args_list].count({"timeout_s": 99})
 
 
-VALUES = [AsyncShared.encode("_counter_value", {"name": name}, now_ms=0) for name in "ab"]
+def counter_query(**arguments):
+    return Request(Shared().raft_codec, Shared._counter_value, arguments).data
+
+
+VALUES = [counter_query(name=name) for name in "ab"]
 
 
 async def test_a_batch_of_short_queries_is_one_read(raft):
     assert await alone_and_together(raft, VALUES) == ([200, 200], 1)
 
 
-@pytest.mark.parametrize("invalid", [b"?", AsyncShared.encode("_counter_value", {}, now_ms=0)])
+@pytest.mark.parametrize("invalid", [b"?", counter_query()])
 async def test_an_invalid_query_of_a_batch_fails_alone(raft, invalid):
     statuses, _ = await alone_and_together(raft, [invalid, *VALUES])
     assert [status == 200 for status in statuses] == [False, True, True]

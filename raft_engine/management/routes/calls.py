@@ -27,9 +27,7 @@ BODY_BYTES_MAX: Final = outcome.CALL_BYTES_MAX * 4 // 3 + 4096
 """The size limit of a body, which holds a call in base64 and the other fields."""
 WATCH_MS_MAX: Final = 30_000
 _Version = Annotated[int, Meta(ge=1, le=4)]
-"""The version of a call's encoding. A member refuses a version that it cannot read as `malformed`,
-and the client then sends an earlier version.
-"""
+"""Clients of 0.9.0 send the version of a call's encoding, which the data itself shows."""
 _ANY_CALL: Final = (
     "rejected",
     "unknown_call",
@@ -45,7 +43,7 @@ _ANY_CALL: Final = (
 
 class CommandRequest(Mutation, frozen=True, kw_only=True):
     """`data` is either an encoded command or a request to open a session. A command may carry a session and a
-    sequence number. `version` is the encoding's version (default 3).
+    sequence number. `version` is ignored.
     """
 
     data: bytes
@@ -55,7 +53,7 @@ class CommandRequest(Mutation, frozen=True, kw_only=True):
 class QueryRequest(Mutation, frozen=True, kw_only=True):
     """`data` is the encoded query. To wait for a change, pass the previous result as `unless`. The node then
     waits up to `watch_ms` for a different result. If the previous result exceeds 4 KiB, you can pass its
-    SHA-256 instead. `version` is the encoding's version.
+    SHA-256 instead. `version` is ignored.
     """
 
     data: bytes

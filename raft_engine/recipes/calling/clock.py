@@ -19,11 +19,10 @@ import msgspec
 from raft_engine.api.exactly_once import split_data
 from raft_engine.recipes.calling.codec import ExactCall, decode_any_call
 from raft_engine.recipes.definition.calls import Command
-from raft_engine.recipes.stored.state import TRACKED
 
 SKEW_MS_MAX: Final = 1000
 """How far the time of a forwarded call may be ahead of the leader's clock."""
-RESET: Final[Command[..., None]] = Command(lambda _machine: None, recipes_since=TRACKED)
+RESET: Final[Command[..., None]] = Command(lambda _machine: None)
 """The call that `reset_time` sends. Its function is a placeholder: `admission.py` turns the call into a `TimeReset`
 entry, which `Replicated._raft_note` applies.
 """
@@ -31,7 +30,7 @@ RESET.name = "-reset_time"
 
 
 class TimeReset(msgspec.Struct, frozen=True):
-    """The arguments of the entry `-reset_time`, which exists from version 5 on."""
+    """The arguments of the entry `-reset_time`."""
 
     now_ms: int
 
@@ -39,7 +38,7 @@ class TimeReset(msgspec.Struct, frozen=True):
 def not_ahead(data: bytes) -> bytes:
     """Return the data of a forwarded write, with this node's time if the call's time is far ahead.
 
-    A call in the older, plain encoding (codec.py) keeps its time, which the caller of `Replicated.encode` may
+    An entry in the plain form (codec.py) keeps its time, which the caller of `Replicated.encode` may
     have chosen. Data that cannot be decoded is returned unchanged too, because it is validated elsewhere.
     """
     numbered = split_data(data)
@@ -66,8 +65,5 @@ def reset_time(app: Any) -> Any:
 
     Returns:
         None. With asyncio, await it.
-
-    Raises:
-        NotYetSupported: A member runs raft_engine 0.4.0 or earlier.
     """
     return app.raft_send(RESET)

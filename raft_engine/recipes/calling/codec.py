@@ -1,11 +1,10 @@
 """Encodes and decodes calls and results.
 
-The exact form is the default from version 4 of the recipes on (state.py lists the versions). The plain form is
-always read, but written only for:
+Every call is sent in the exact form. The plain form is that of:
 
-- members and clients that know no other form,
-- a cluster that keeps plain calls (see state.py),
-- arguments that the exact form cannot hold.
+- the entries that a member writes by itself (versions/announcing.py),
+- the entries of `Replicated.encode`, and the commands in logs from before version 4 of the recipes (state.py),
+- the results of such commands, and results that the exact form cannot hold.
 
 **The exact form**
 
@@ -16,15 +15,12 @@ Values are encoded as in snapshots, in pieces called *frames* (values/exact.py).
 
 **The plain form**
 
-    call     the msgpack array `[name, time in ms, {argument: value}]`
-    report   a call with an empty name and the arguments `{node, version}`
-
-In its version reports, node 3 states the version of the application's commands with `node` = 3, and the version of the
-recipes with `node` = -3.
+    entry    the msgpack array `[name, time in ms, {argument: value}]`
+    result   any msgpack value
 
 **Sessions**
 
-From version 2 on, a command is a numbered write of a session:
+A command is a numbered write of a session:
 
     8 bytes   `f1a75e5510a1d3c9`
     8 bytes   the session
@@ -32,14 +28,12 @@ From version 2 on, a command is a numbered write of a session:
     8 bytes   the floor: the client has received every result below this number
     the rest  the command
 
-An entry that consists of only the first 8 bytes opens a session. Such entries, and the command `lock_queue`,
-are only written once every member has reported version 2.
+An entry that consists of only the first 8 bytes opens a session.
 """
 
 from __future__ import annotations
 
 import functools
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -48,15 +42,11 @@ import msgspec
 
 from raft_engine.errors import Rejected
 from raft_engine.recipes.definition.calls import (
-    PLAIN_VERSION,
     Call,
     Command,
     Failure,
     Method,
-    NotPlain,
-    NotYetSupported,
     decode_call,
-    encode_call,
     too_deep,
 )
 from raft_engine.recipes.definition.program import Check, Program, result_place
@@ -74,16 +64,15 @@ from raft_engine.recipes.values.exact import (
     frame_of,
     scalars_in,
 )
-from raft_engine.recipes.values.fields import warn_once
 from raft_engine.recipes.values.kinds import BUILT_IN, SCALARS
 from raft_engine.types.reply import Reply
 
 EXACT_MAGIC: Final = MAGIC + bytes([RECORDED])
 """The first bytes of a call or a result in the exact encoding."""
 WANTS_COLUMNS: Final = "columns"
-"""The option of a query whose result may have the form of values/columns.py. Members before 0.5.0 ignore it."""
+"""The option of a query whose result may have the form of values/columns.py."""
 WATCHED: Final = "watched"
-"""The option of a query for which a lease expires only once the log says so. Members before 0.5.0 ignore it."""
+"""The option of a query for which a lease expires only once the log says so."""
 
 
 class ExactCall(msgspec.Struct, frozen=True, array_like=True):
@@ -96,8 +85,8 @@ class ExactCall(msgspec.Struct, frozen=True, array_like=True):
         now_ms: The wall clock of the receiving member. In a query, this is 0 or a random ticket (see slow_queries.py).
         program: The id of that member's program. The arguments are known to fit that program, and the command can
             change only its attributes. A query has an option here instead: `WANTS_COLUMNS`, `WATCHED` or "".
-        wants_plain: Whether the caller reads only plain results. A member sets this when it converts an older
-            client's plain call.
+        wants_plain: Whether the caller had sent a plain call, and gets a plain result. Only logs of 0.4.0 to 0.9.0
+            have such entries.
         without: The attributes that some other member lacks. The command sees their initial values, and cannot
             change them.
     """
@@ -118,7 +107,7 @@ _decode_exact: Final = msgspec.msgpack.Decoder(ExactCall).decode
 
 
 def decode_any_call(data: bytes) -> Call | ExactCall:
-    """Decode a call of any version, but not its exact arguments."""
+    """Decode a call in either form, but not its exact arguments."""
     return _decode_exact(data[len(EXACT_MAGIC) :]) if data.startswith(EXACT_MAGIC) else decode_call(data)
 
 
@@ -135,7 +124,10 @@ class _FixedCatalog:
 
     def name_of(self, cls: Any) -> str:
         if cls not in self._names:
-            raise CannotKeep(f"no annotation of the class names {cls.__qualname__}, or a base class of it")
+            raise CannotKeep(
+                f"no annotation of the class names {cls.__qualname__}; "
+                "if one names a base class of it, import the subclass in every process before its first call"
+            )
         return self._names[cls]
 
     def find(self, name: str) -> Any:
@@ -217,22 +209,6 @@ class Codec:
 
     def __init__(self, state: State) -> None:
         self.state = state
-        self._got_exact: bool | None = None
-        """Whether a command has had an exact result, or None before the first result."""
-
-    @property
-    def has_exact_calls(self) -> bool | None:
-        """Whether the cluster has exact calls, or None if this process cannot tell yet.
-
-        A client has no state, so it learns this from the results of its commands.
-        """
-        if self.state.versions:
-            return not self.state.keeps_plain_calls
-        return self._got_exact
-
-    @property
-    def is_known_to_keep_plain_calls(self) -> bool:
-        return self.has_exact_calls is False
 
     @functools.cached_property
     def _call_catalog(self) -> _FixedCatalog:
@@ -243,15 +219,8 @@ class Codec:
         own_names = [name for name in names if name not in self.state.names.aliases]
         return _FixedCatalog({name: self.state.names.find(name) for name in (*aliases, *own_names)})
 
-    def has_plain_name(self, method: Method[..., Any]) -> bool:
-        """Return whether the name in a plain call stands for this method alone."""
-        others = self.state.methods(is_command=isinstance(method, Command)).values()
-        return all(other.method is method.method for other in others if other.plain_name == method.plain_name)
-
-    def call(
-        self, method: Method[..., Any], arguments: dict[str, Any], *, is_typed: bool = False, query_option: str = ""
-    ) -> ExactCall:
-        """Convert arguments to their annotations, unless `is_typed` says that this is done, and encode them.
+    def call(self, method: Method[..., Any], arguments: dict[str, Any], *, query_option: str = "") -> ExactCall:
+        """Convert arguments to their annotations, and encode them.
 
         Args:
             query_option: The word that a query has in place of a program id: `WANTS_COLUMNS`, `WATCHED` or "".
@@ -270,7 +239,7 @@ class Codec:
         kept_alive = []  # the writer knows objects by their addresses, so they must live until `finish`
         for name, value in arguments.items():
             try:
-                typed_value = value if is_typed else conformed(value, types.get(name, Any), Role.ARGUMENT)
+                typed_value = conformed(value, types.get(name, Any), Role.ARGUMENT)
                 kept_alive.append(typed_value)
                 writer.write(typed_value)
             except msgspec.ValidationError as error:
@@ -313,17 +282,11 @@ class Codec:
     def decode_result(self, method: Method[..., Any], data: bytes, *, is_own: bool = False) -> Any:
         """Decode a result in either form, and convert it to the method's return annotation.
 
-        The form of a command's result is also noted, for `has_exact_calls`.
-
         Args:
             is_own: Whether this process computed the result. If so, the result of a command is not
                 converted to its annotation.
         """
-        is_exact = data.startswith(EXACT_MAGIC)
-        is_command = isinstance(method, Command)
-        if is_command and not self._got_exact:  # one exact result settles it for good
-            self._got_exact = is_exact
-        if not is_exact:
+        if not data.startswith(EXACT_MAGIC):
             return method.decode_plain_result(data)
 
         frames = data[len(EXACT_MAGIC) :]
@@ -336,6 +299,7 @@ class Codec:
             if may_have_guessed_wrong:
                 result = self._decode_in_row_order(method, frames)
 
+        is_command = isinstance(method, Command)
         if is_command and is_own:
             return result
         is_built_in_query = not is_command and method.is_built_in
@@ -372,11 +336,8 @@ def _written(writer: Writer, result: object) -> bytes:
 class Request:
     """A call on its way to a member.
 
-    The exact form is encoded first. If a member refuses that form, the sender asks for `plain`. If the exact form
-    cannot hold the call at all, `_plain_fallback` decides whether the plain form takes its place.
-
     Attributes:
-        data: The call in the exact form, unless only the plain form can hold it.
+        data: The encoded call.
         then: A function that converts the result before the caller gets it.
     """
 
@@ -385,8 +346,7 @@ class Request:
 
         Args:
             query_option: The word that a query has in place of a program id: `WANTS_COLUMNS`, `WATCHED` or "".
-                A watch never asks for columns. It compares the bytes of results from different
-                members, and members before 0.5.0 cannot write columns.
+                A watch never asks for columns. It compares the bytes of results from different members.
 
         Raises:
             Rejected: An argument does not fit its annotation.
@@ -395,66 +355,7 @@ class Request:
         self.method = method
         self.then: Callable[[Any], Any] | None = None
         self._codec = codec
-        self._arguments = arguments
-        self._cached_plain: bytes | None = None
-        try:
-            self.data = codec.call(method, arguments, query_option=query_option).encoded()
-        except Exception as error:
-            fallback = self._plain_fallback(error)
-            if fallback is None:
-                raise
-            self.data = fallback
-
-        may_need_plain = not codec.has_exact_calls
-        if may_need_plain and not SCALARS.issuperset(map(type, arguments.values())):
-            # Cache the plain form at once, because the caller may change a mutable argument before it awaits the call.
-            with suppress(Exception):  # an error matters only if the sender asks for this form
-                self.plain()
-
-    def _plain_fallback(self, error: Exception) -> bytes | None:
-        """Return the plain form to send after the exact form has failed with `error`, or None to give up."""
-        try:
-            data = self.plain()
-        except Exception:  # noqa: BLE001 (neither form holds the call, and the caller raises `error`)
-            return None
-        if self._codec.is_known_to_keep_plain_calls:
-            return data
-
-        # In any other cluster, the plain form serves only for an unsupported type whose data fits the annotation.
-        has_unsupported_type = isinstance(error, TypeError)
-        if not has_unsupported_type:
-            return None
-        try:
-            self.method.checked(decode_call(data).arguments, len(data))
-            warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
-        except Exception:  # noqa: BLE001 (the data does not fit, and the caller raises `error`)
-            return None
-        return data
-
-    def plain(self) -> bytes:
-        """Return the call in the plain form, which is encoded only once.
-
-        Raises:
-            NotYetSupported: The plain form cannot hold the call.
-            UnicodeError: A string cannot be encoded, and the cluster is not known to have exact calls.
-        """
-        method = self.method
-        problem = f"{method.name.lstrip('_')} needs a later raft_engine on every member"
-        if method.recipes_since > PLAIN_VERSION:
-            raise NotYetSupported(problem)
-        if not self._codec.has_plain_name(method):
-            raise NotYetSupported(f"{problem}, or functools.wraps in its decorator")
-        if self._cached_plain is not None:
-            return self._cached_plain
-        try:
-            self._cached_plain = encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
-        except (TypeError, OverflowError, UnicodeError, RecursionError) as error:
-            # Programs of 0.3.0 catch the built-in errors. `NotPlain` is a `TypeError` and an `OverflowError` for
-            # their sake, but it is no `UnicodeError`. So they get that error unchanged.
-            if isinstance(error, UnicodeError) and not self._codec.has_exact_calls:
-                raise
-            raise NotPlain(f"{problem}, and exact_calls=True in a cluster from before 0.4.0: {error}") from None
-        return self._cached_plain
+        self.data = codec.call(method, arguments, query_option=query_option).encoded()
 
     def finish(self, outcome: Reply | Failure, *, is_own: bool = False) -> Any:
         """Return the caller's result, or raise its exception.

@@ -1,9 +1,7 @@
 """Writes the commands of one process exactly once, although each is retried until its result
 arrives.
 
-Each command is a numbered write of a session (api/session.py). A member of an earlier version
-cannot apply numbered writes, so a session is opened only when every member has reported that it
-supports sessions. Until then a command is not retried, and its outcome may remain unknown.
+Each command is a numbered write of a session (api/session.py).
 """
 
 from __future__ import annotations

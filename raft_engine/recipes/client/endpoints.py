@@ -3,8 +3,6 @@
 This module keeps the credentials, chooses a member, and turns the member's refusals
 into exceptions.
 
-A call is first tried in the exact form. The plain form is for older members, which refuse the exact form as malformed.
-
 A request goes either to the leader or to the *current URL*. That is one of the client's URLs, and the next one
 takes its place when it fails. A *long poll* is a query that waits for a change. `unless` in its body stands for
 the result that the client already has, and the member holds back its reply while the result stays the same.
@@ -17,7 +15,7 @@ import contextlib
 import functools
 import ssl
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -47,7 +45,7 @@ from raft_engine.errors import (
 from raft_engine.recipes.client.batches import Batches, SenderInterruptedError
 from raft_engine.recipes.client.connections import BlockingPool, NoResponseError, NotSentError, Response
 from raft_engine.recipes.client.leader_search import LeaderSearch
-from raft_engine.recipes.definition.calls import PLAIN_VERSION, NoSuchCall, NotYetSupported
+from raft_engine.recipes.definition.calls import NoSuchCall, NotYetSupported
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 
@@ -65,10 +63,6 @@ LEADER_WATCH_S: Final = 0.5
 A frozen leader would hold a poll until its timeout, whereas a follower ends the poll as soon as that leader is
 replaced. Leaving the leader also spreads idle clients over the members.
 """
-PLAIN_S: Final = 1.0
-"""After a member has refused the exact form of a call, that member gets only the plain form for
-this long.
-"""
 BATCHED_BYTES_MAX: Final = 8 * 1024
 """A larger call gets a request of its own, so that a full batch stays below the 1 MiB that nginx allows."""
 ALONE_S: Final = 10.0
@@ -77,8 +71,6 @@ BALANCED_REQUESTS: Final = 12
 """A single URL may be a load balancer. This many requests are likely to reach every member behind it."""
 _LIMIT_MIN_S: Final = 0.05
 """The least time that a member gets to serve a request."""
-_EXACT_CALL_VERSION: Final = PLAIN_VERSION + 1
-"""The `version` in the body of a call in the exact form."""
 _FINAL_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
@@ -257,8 +249,6 @@ class Endpoints:
 
         `{a: AccessDenied(…), b: None}` means that `a` has refused this client, and that `b` is unreachable.
         """
-        self._plain_until: dict[tuple[str, str], float] = {}
-        """Until when a URL and path get calls only in the plain form."""
         self._alone_until: dict[str, float] = {}
         """Until when a URL gets no batches."""
         self._batches: Batches[Mapping[str, Any], Response | None] = Batches(style, (NoResponseError,))
@@ -278,17 +268,12 @@ class Endpoints:
         if len(self._urls) == 1 and (link := self._link) is not None:
             link.pool.drop_idle()  # a load balancer may choose a member once for each connection
 
-    def try_exact(self) -> None:
-        """Send the next call in the exact form, even to a member that has just refused that form."""
-        self._plain_until.clear()
-
     async def post(
         self,
         path: str,
         body: dict[str, object],
         limit_s: float,
         watch_s: float = 0,
-        plain: Callable[[], bytes] | None = None,
         stay_until: float = 0,
         *,
         to_leader: bool = True,
@@ -298,8 +283,6 @@ class Endpoints:
         Args:
             limit_s: How long the member may wait for a quorum.
             watch_s: How much longer the member may hold back its reply to a long poll. It is 0 for other requests.
-            plain: Returns the `data` of the body in the plain form, for a cluster that needs that
-                form.
             stay_until: Until this moment on `time.monotonic`, the same member is asked again while
                 it reports that the query is running.
             to_leader: Whether to prefer the leader. Pass False for a query that may be slow, which
@@ -328,10 +311,7 @@ class Endpoints:
         attempt = _Attempt(link, url, path, max(limit_s, _LIMIT_MIN_S), watch_s)
         self._unusable_urls.pop(url, None)
         try:
-            if plain is None:
-                response = await self._send(attempt, body)
-            else:
-                response = await self._send_exact_or_plain(attempt, body, plain, stay_until)
+            response = await self._send_while_running(attempt, body, stay_until)
             reply = self._reply(url, response)
         except _REFUSED_BY_EVERY_MEMBER:
             self._unusable_urls = {}
@@ -396,31 +376,16 @@ class Endpoints:
     def _headers(self, link: _Link) -> Mapping[str, str]:
         return link.headers | {"x-raft-cluster": self._cluster} if self._cluster else link.headers
 
-    async def _send_exact_or_plain(
-        self, attempt: _Attempt, body: dict[str, object], plain: Callable[[], bytes], stay_until: float
-    ) -> Response:
-        """Send a call in the exact form, or in the plain form if the member refuses the exact one.
-
-        In the exact form, a query that is still running is asked for again until `stay_until`.
-        """
-        route = attempt.url, attempt.path
-        if time.monotonic() < self._plain_until.get(route, 0):
-            return await self._send(attempt, body | {"data": plain()})
-
-        exact_body = body | {"version": _EXACT_CALL_VERSION}
-        response = await self._send(attempt, exact_body)
+    async def _send_while_running(self, attempt: _Attempt, body: Mapping[str, Any], stay_until: float) -> Response:
+        """Send a call. A query that is still running is asked for again until `stay_until`."""
+        response = await self._send(attempt, body)
         while _problem(response).code == "still_running":
             left_s = stay_until - time.monotonic()
             if left_s <= 0:
-                return response
+                break
             shortened = msgspec.structs.replace(attempt, limit_s=min(attempt.limit_s, left_s))
-            response = await self._send(shortened, exact_body)
-
-        is_exact_refused = response.status == 400 and _problem(response).code == "malformed"
-        if not is_exact_refused:
-            return response
-        self._plain_until[route] = time.monotonic() + PLAIN_S
-        return await self._send(attempt, body | {"data": plain()})
+            response = await self._send(shortened, body)
+        return response
 
     async def _send(self, attempt: _Attempt, body: Mapping[str, Any]) -> Response:
         """Return the member's response to one call, which may share a request with other calls."""
@@ -567,7 +532,7 @@ def _error(url: str, status: int, problem: _Problem) -> RaftError:
     if status >= 500 and code != "not_supported":
         return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read the state before you retry"))
     hints = {
-        "not_found": "the URL is not that of a management endpoint, or the member is older than 0.3.0",
+        "not_found": "the URL is not that of a management endpoint",
         "other_cluster": "if the cluster was recovered or restored, restart this process",
         "unauthorized": "pass a valid token or token_file to connect()",
     }

@@ -4,7 +4,7 @@ The client has no directory, no copy of the state and no vote. It opens a sessio
 same numbered write to one member after the other until a member answers. So any member may die at
 any moment.
 
-`endpoints.py` chooses the member. It also explains long polls, and the exact and plain forms of a call.
+`endpoints.py` chooses the member. It also explains long polls.
 """
 
 from __future__ import annotations
@@ -16,16 +16,15 @@ import secrets
 import time
 import types
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
-from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final, TypedDict, TypeVar, Unpack, overload
 
 import msgspec
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
-from raft_engine.api.exactly_once import OPEN, Expired, split_data, write_data
+from raft_engine.api.exactly_once import Expired, split_data
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.session import Session, until_answered
 from raft_engine.common.system.forks import PerProcess
@@ -34,22 +33,18 @@ from raft_engine.recipes.calling.codec import ExactCall, Request, decode_any_cal
 from raft_engine.recipes.calling.once import SessionWriter
 from raft_engine.recipes.client.endpoints import CALLS_MAX, Access, Endpoints, checked_urls, pool_class
 from raft_engine.recipes.definition.attributes import RESERVED, declared
-from raft_engine.recipes.definition.calls import PLAIN_VERSION, NotYetSupported
+from raft_engine.recipes.definition.calls import NotYetSupported
 from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
-from raft_engine.types.reply import CALL_BYTES_MAX, Reply, fingerprint
+from raft_engine.types.reply import CALL_BYTES_MAX, Reply
 
 Machine = TypeVar("Machine", bound=Replicated)
 AwaitedMachine = TypeVar("AwaitedMachine", bound=Awaited)
 
 WATCH_S: Final = 5.0
 """How long a member may hold back a reply. A member that hangs is noticed only after this time."""
-REPEAT_S: Final = 1.0
-"""The pause between long polls at a member before 0.5.0. For a large result, a poll carries only its
-hash. Such a member does not recognise the hash, and so answers at once with the unchanged result.
-"""
 PATIENCE: Final = 0.9
 """The fraction of its time limit for which a query stays with the member that runs it. Another member
 gets the rest, because the query may be stuck on one member only.
@@ -61,10 +56,6 @@ of them has to wait for the disks again.
 """
 _UNREPORTED_SESSION: Final = 0
 """The placeholder for the session's id in an `Expired` that this client builds from a member's refusal."""
-_SENDING: Final[ContextVar[Request]] = ContextVar("sending")
-"""The command that the session is sending for this task or thread. An attempt may need the
-command's plain form.
-"""
 
 
 class _Process:
@@ -80,8 +71,12 @@ class _Process:
 class RemoteClient:
     """The `Client` of a process that is not a member."""
 
-    def __init__(self, urls: Sequence[str], access: Access, style: Style, timeout_s: float) -> None:
+    def __init__(
+        self, urls: Sequence[str], access: Access, style: Style, timeout_s: float, renewals: Collection[str] = ()
+    ) -> None:
         self.style = style
+        self._renewals = renewals
+        """The names of the commands that renew a lease."""
         self._timeout_s = timeout_s
         self._scale = scale = min(1.0, timeout_s / SHORT_TIMEOUT_S)
         """The factor by which the time limit of each attempt is shortened (see `SHORT_TIMEOUT_S`)."""
@@ -112,12 +107,7 @@ class RemoteClient:
         # The renewal of a lease must not wait behind other calls.
         gate = contextlib.nullcontext() if request.method.is_renewal else self._gate()
         async with gate:
-            sending = _SENDING.set(request)
-            try:
-                reply = await self._process.get().writer.write(self._open_session, request.data, deadline, self._timeout_s)
-            finally:
-                with contextlib.suppress(ValueError):  # the coroutine is closed outside its task
-                    _SENDING.reset(sending)
+            reply = await self._process.get().writer.write(self._open_session, request.data, deadline, self._timeout_s)
         assert isinstance(reply, Reply), reply
         return request.finish(reply)
 
@@ -154,33 +144,19 @@ class RemoteClient:
         Members do not report the log id of a write, so every outcome has `BEFORE_LOG` in its place.
         """
         numbered = split_data(data)
-        if numbered is None:
-            return await self._send_open(limit_s)
-        endpoints = self._process.get().endpoints
-        request = _SENDING.get()  # the session passes only bytes, so `_call` provides the request here
-        is_newer_than_plain_form = request.method.recipes_since > PLAIN_VERSION
-        if is_newer_than_plain_form:
-            endpoints.try_exact()  # even at a member that has just refused the exact form
-        to_leader = not request.method.is_renewal  # a short lease could expire during one attempt at a frozen leader
-        plain = functools.partial(_plain_write, numbered, request)
+        # A short lease could expire during one attempt at a frozen leader.
+        to_leader = numbered is None or not self._is_renewal(numbered[-1])
         try:
-            reply = await endpoints.post("/v1/commands", {"data": data}, limit_s, plain=plain, to_leader=to_leader)
+            reply = await self._process.get().endpoints.post("/v1/commands", {"data": data}, limit_s, to_leader=to_leader)
         except SessionExpired:
             return WriteOutcome(BEFORE_LOG, Expired(_UNREPORTED_SESSION))
+        if numbered is None:
+            session_id = msgspec.msgpack.decode(reply.value)
+            return WriteOutcome(BEFORE_LOG, session_id)
         return WriteOutcome(BEFORE_LOG, reply)
 
-    async def _send_open(self, limit_s: float) -> WriteOutcome:
-        """Make one attempt to open a session. The result in the outcome is the session's id."""
-        endpoints = self._process.get().endpoints
-        try:
-            reply = await endpoints.post("/v1/commands", {"data": OPEN}, limit_s, plain=None, to_leader=True)
-        except SessionExpired:
-            return WriteOutcome(BEFORE_LOG, Expired(_UNREPORTED_SESSION))
-        except NotYetSupported as error:
-            detail = f"{error}; clients can write after every initial member has started at least once"
-            raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-        session_id = msgspec.msgpack.decode(reply.value)
-        return WriteOutcome(BEFORE_LOG, session_id)
+    def _is_renewal(self, call: bytes) -> bool:
+        return decode_any_call(call).name in self._renewals
 
     async def _query_until_answered(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
         """Send a query until a member answers. The member may wait up to `watch_s` for a result other than `unless`.
@@ -201,12 +177,6 @@ class RemoteClient:
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-
-        # A member before 0.5.0 does not recognise a hash in `unless`, and sends the unchanged result at once.
-        # The pause keeps the caller from polling such a member in a tight loop.
-        seems_changed = unless and reply.value != unless
-        if seems_changed and fingerprint(reply.value) == unless:
-            await self.style.sleep(min(watch_s, REPEAT_S))
         return reply
 
     async def _send_query(
@@ -240,7 +210,6 @@ class RemoteClient:
                     body,
                     limit_s,
                     watch_s=watch_s,
-                    plain=request.plain,
                     stay_until=stay_until,
                     to_leader=request.method.is_built_in,
                 )
@@ -252,20 +221,13 @@ class RemoteClient:
 
 
 def _with_ticket(query_data: bytes) -> bytes:
-    """Return a query with a random *ticket* in its field `now_ms`. A query in the plain form gets none.
+    """Return a query with a random *ticket* in its field `now_ms`.
 
     By the ticket, a member recognises a further attempt of a query that it is still running (`slow_queries.py`).
     """
     call = decode_any_call(query_data)
-    if not isinstance(call, ExactCall):
-        return query_data
+    assert isinstance(call, ExactCall), "a client sends no other form"
     return msgspec.structs.replace(call, now_ms=secrets.randbits(63)).encoded()
-
-
-def _plain_write(numbered: tuple[int, int, int, bytes], request: Request) -> bytes:
-    """Return the same write of a session, with its command in the plain form."""
-    session, serial, floor, _ = numbered
-    return write_data(session, serial, floor, request.plain())
 
 
 def _checked(request: Request) -> Request:
@@ -344,7 +306,8 @@ def connected(
     pool_class(style)  # import now, because the first call may run on an event loop
     machine = kind()
     machine.__class__ = _without_state(kind, machine)
-    machine.raft_connect(RemoteClient(urls, access, style, timeout_s))
+    renewals = {name for name, method in machine.raft_state.commands.items() if method.is_renewal}
+    machine.raft_connect(RemoteClient(urls, access, style, timeout_s, renewals))
     return machine
 
 

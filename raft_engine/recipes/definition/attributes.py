@@ -17,7 +17,7 @@ from raft_engine.recipes.values.kinds import KINDS, PATTERN, SCALARS, URL, kind_
 from raft_engine.storage.interface import takes_data
 
 RESERVED: Final = frozenset(
-    {"announce", "applied", "apply", "applying_thread", "check", "has_sessions", "may_take_long", "opened"}
+    {"announce", "applied", "apply", "applying_thread", "check", "may_take_long", "opened"}
     | {"restore", "snapshot", "watch_failure"}
 )
 ENGINES_NUMBERS: Final = {"index": "the index of the current entry", "now_ms": "the time of the current command"}

@@ -1,6 +1,6 @@
-"""Commands and queries: their decorators, their errors, and the plain form of their calls.
+"""Commands and queries: their decorators, their errors, and the plain form of their entries.
 
-codec.py has the exact form.
+codec.py specifies both that form and the exact one.
 """
 
 from __future__ import annotations
@@ -30,8 +30,6 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 
 OTHER_VERSION: Final = "the call is from another version of the application"
-PLAIN_VERSION: Final = 3
-"""The last version of the recipes that encodes calls in the plain form."""
 _STORED_ORIGINS: Final = {
     "raft_engine.errors:LockBusy": "raft_engine.recipes.locks:LockBusy",
     "raft_engine.errors:LockLost": "raft_engine.recipes.locks:LockLost",
@@ -54,13 +52,6 @@ class NoSuchCall(NotYetSupported, Rejected):
     """No member has this command or query, or accepts these arguments. Nothing was done."""
 
 
-class NotPlain(NotYetSupported, TypeError, OverflowError):
-    """The cluster takes only plain calls, which cannot hold an argument. Nothing was done.
-
-    Programs of 0.3.0 catch this error as one of the built-in classes.
-    """
-
-
 class UnknownCall(RaftError):
     """A log entry was written by a version of the application that has different commands."""
 
@@ -73,7 +64,7 @@ class UnknownCall(RaftError):
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True):
-    """A command or query in the plain form, whose arguments are converted to their annotations."""
+    """An entry in the plain form, whose arguments are converted to their annotations."""
 
     name: str
     now_ms: int
@@ -116,10 +107,7 @@ def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
 
     Args:
         method: The method. It must not be a coroutine function or a generator.
-        since: The first version of the application that has this command. Calls raise
-            `NotYetSupported` until every member runs that version. You need `since` only while a
-            member runs raft_engine 0.3.0 or earlier, because later releases announce their
-            commands.
+        since: Has no effect, because each member announces its commands.
 
     Returns:
         A method that is applied on every node, and returns its result to the caller.
@@ -127,11 +115,9 @@ def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
     return functools.partial(Command, since=since) if method is None else Command(method, since)
 
 
-def recipe_command(
-    *, since: int = 1, is_renewal: bool = False
-) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]:
-    """Mark a command of this package. `since` is the `RECIPES_VERSION` that introduced the command."""
-    return lambda method: Command(method, recipes_since=since, is_renewal=is_renewal)
+def renewal(method: Callable[Concatenate[Any, P], R]) -> Command[P, R]:
+    """Mark a command of this package that renews a lease."""
+    return Command(method, is_renewal=True)
 
 
 def query(method: Callable[Concatenate[Any, P], R]) -> Query[P, R]:
@@ -156,9 +142,7 @@ class Method(Generic[P, R]):
     """
 
     since = 1
-    """The first version of the application that has this method."""
-    recipes_since = 1
-    """The first `RECIPES_VERSION` that has this method."""
+    """What the application has passed to `command`, which only members of 0.9.0 heed."""
     is_renewal = False
     """Whether the method renews a lease, and so must not wait behind other calls."""
 
@@ -171,7 +155,7 @@ class Method(Generic[P, R]):
         self.name: str = method.__name__
         """The name of the method in its class, which `__set_name__` sets."""
         self.plain_name = self.name
-        """The name in a plain call, which is that of the function. An alias or a decorator can make the two differ."""
+        """The name in a plain entry, which is that of the function. An alias or a decorator can make the two differ."""
         self._is_named = False
         self.is_built_in = method.__module__.startswith("raft_engine.")
 
@@ -263,7 +247,7 @@ class Method(Generic[P, R]):
         return {name: value for name, value in given.items() if value is not machine}
 
     def checked(self, arguments: dict[str, Any], size: int) -> dict[str, Any]:
-        """Check and convert the arguments of a call of `size` bytes that is not in the log yet.
+        """Check and convert the arguments of a plain entry of `size` bytes that is not in the log yet.
 
         Raises:
             UnknownCall: The method has different parameters.
@@ -419,13 +403,11 @@ def _error_of_subclass(cls: type[Exception], text: str) -> Exception:
 def _pydantic_error(cls: type[Exception], text: str, pickling_attributes: dict[str, Any]) -> Exception:
     """Return an exception of a new subclass of pydantic's `cls`, which has a factory instead of a constructor.
 
-    The subclass also derives from `RuntimeError`, because programs of 0.4.0 catch these errors as that.
-
     Args:
         pickling_attributes: The subclass's `__module__` and `__reduce__`.
     """
     attributes = pickling_attributes | {"__str__": lambda _self: text}
-    subclass: Any = type(cls.__name__, (cls, RuntimeError), attributes)
+    subclass: Any = type(cls.__name__, (cls,), attributes)
     error: Exception = subclass.from_exception_data(text, [{"type": "value_error", "ctx": {"error": text}}])
     return error
 
@@ -437,13 +419,10 @@ class Query(Method[P, R]):
 class Command(Method[P, R]):
     """A method that changes the state. Inside another command, it is called like an ordinary method."""
 
-    def __init__(
-        self, method: Callable[..., Any], since: int = 1, recipes_since: int = 1, *, is_renewal: bool = False
-    ) -> None:
+    def __init__(self, method: Callable[..., Any], since: int = 1, *, is_renewal: bool = False) -> None:
         super().__init__(method)
         self.is_renewal = is_renewal
         self.since = since
-        self.recipes_since = recipes_since
 
     def run_while_reading(self, _machine: Machine, /, *_args: Any, **_kwargs: Any) -> Any:
         raise RuntimeError(f"{self.name} is a command, so a query or a function passed to look() cannot call it")

@@ -100,7 +100,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
 
     - `id` covers all fields. `Programs` refers to a program by it.
     - `interface_id` leaves out `held`, `unstorable` and `indirect`. It tells whether two members run the same
-      class, and so whether their states can be compared (see `Programs.shared_id`).
+      class, and so whether their states can be compared.
     - `declarations_id` also leaves out `changes`. It recognises a class under another version of Python.
 
     Attributes:
@@ -112,7 +112,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
             between the processes of one version.
         indirect: Pairs of a command and an attribute that it changes only in a helper function, to
             which it passes `self`. They cannot go into `changes`. That field is part of `interface_id`, so it
-            must list exactly what 0.4.0 finds, and 0.4.0 does not search helper functions.
+            must keep the value that logs and snapshots have stored, which leaves helper functions out.
     """
 
     commands: dict[str, Signature]
@@ -131,7 +131,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
 
     @functools.cached_property
     def declarations_id(self) -> str:
-        """The id without `changes`. In 0.4.0 and 0.5.0, two versions of Python may find different `changes` in one class."""
+        """The id without `changes`. In the programs that 0.4.0 and 0.5.0 have stored, `changes` depends on the version of Python."""
         return msgspec.structs.replace(self, changes={}).interface_id
 
     @functools.cached_property
@@ -583,21 +583,6 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         if not (self.has_run(later) and self.has_run(earlier)):
             return False
         return self._history.index(later.declarations_id) > self._history.index(earlier.declarations_id)
-
-    def shared_id(self, own: Program, code: str) -> str:
-        """Return the id under which a node compares its state with the others.
-
-        That is normally the `interface_id` of its `own` program. But a member of 0.5.0 may have computed
-        another `interface_id` from the same source. While there is such a member, the others use its id.
-        If there are several such ids, the smallest is taken, so that the choice does not depend on their order.
-        """
-        other_ids = self._interface_ids_of_same_class(own, code) - {own.interface_id}
-        return min(other_ids, default=own.interface_id)
-
-    def _interface_ids_of_same_class(self, own: Program, code: str) -> set[str]:
-        """Return the `interface_id` of each member that has this hash of its source, and the declarations of `own`."""
-        same_source = [self.by_id[program_id] for node, program_id in self.of_members.items() if self.code.get(node) == code]
-        return {program.interface_id for program in same_source if program.declarations_id == own.declarations_id}
 
     def knows(self, name: str) -> bool:
         """Return whether some recorded program has a class of this name."""

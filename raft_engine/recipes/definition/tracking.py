@@ -97,7 +97,7 @@ class Tracker:
         mutable_and_read = self._mutable & uses.loaded
         self.used = {*declared, *self._assigned, *mutable_and_read}
         self._used_from_start = frozenset(self.used)
-        """Only a problem with one of these keeps the node from starting, because 0.4.0 tolerated the others."""
+        """Only a problem with one of these keeps the node from starting, because a node with the others may have stored data."""
         self._ignored_vars = self._vars.keys() - undeclared
         """The names in `vars(self)` that are not compared: declared, never state, or assigned outside a command."""
 

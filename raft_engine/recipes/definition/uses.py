@@ -62,7 +62,7 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
 
     Args:
         deep: Also search the functions that get `self` as an argument. A class's id leaves them
-            out, as in 0.4.0.
+            out, because stored ids must not change.
     """
     uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set())
     for steps, self_name in _reachable_code(cls, only, deep=deep):

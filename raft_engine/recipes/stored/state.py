@@ -5,8 +5,8 @@ state_writing.py specifies how the state is encoded, and state_reading.py restor
 
 **Versions**
 
-The application numbers the versions of its commands, and releases have names such as 0.4.0. Any other version
-number here is that of the format of this package's entries and snapshots (`announcing.RECIPES_VERSION`):
+Only version 5 of this package's entries and snapshots is written (`announcing.RECIPES_VERSION`). A log or snapshot may
+have an earlier one, and each entry is applied as it was in its time, so that a replay gives the same state:
 
 version  constant  what it adds
 1                  commands
@@ -15,43 +15,21 @@ version  constant  what it adds
 4        RECORDED  the members' programs, and exact calls
 5        TRACKED   the attributes that commands use, and the members' code
 
-A version report sets one key of `State.versions` (announcing.py sends them). Each node reports the
-version that it knows, and the state moves to a version once all members know it. The snapshots of every release hold
-this one table of integers, so it serves several purposes:
+A new cluster, and one with earlier data, moves to version 5 with the first entries of a member (announcing.py). Each
+report among these sets one key of `State.versions`. Snapshots hold this one table of integers, which has several purposes:
 
 key           value
-node          the latest version of the application's commands that the node knows
+node          the highest `since` among the node's commands
 -node         the version of this package that the node knows
 CLUSTER       the version of the state itself
-CALLS         the form of calls that the cluster uses: plain (`PLAIN_VERSION`, 3) or exact (`RECORDED`, 4)
-CALLS + node  the form of calls that the node asks for
-
-For example, `{7: 2, -7: 5, CLUSTER: 4}` says that node 7 knows version 2 of the application's commands and
-version 5 of this package, while the state is still at version 4.
-
-**The switch to version 3**
-
-From version 3 on, all nodes must hold the items of a dict in the same order. But a node that has restored a snapshot
-of version 2 holds them sorted, while the others may not. So:
-
-1. An upgraded node that has such a snapshot warns the others, by setting `CLUSTER` to `SORTED`.
-2. Each upgraded node reports the version that it knows, with a list of the members.
-3. Once all the listed members know version 3, `CLUSTER` becomes `EXACT`. If there was a warning, every node sorts
-   its dicts and sets at that entry, by encoding its attributes in version 2 and decoding them again.
+CALLS         the form of calls that the cluster uses: plain (`PLAIN_CALLS`) or exact (`RECORDED`)
+CALLS + node  the form of calls that the node has asked for, which has no effect any longer
 
 **Plain calls**
 
-A call may store or return different values in its exact form and in its plain form (codec.py), and an upgrade must
-not change results. So a cluster that has run 0.2.0 or 0.3.0 *keeps plain calls* until its application opts out:
-
-1. An upgraded member finds the report of such a release. It sets `CALLS` to plain, and then reports its own version.
-2. From version 5 on, a member whose class asks for exact calls sets `CALLS + node` to exact.
-3. The last member to ask sets `CALLS` to exact. That is final.
-
-A cluster that 0.4.0 has already moved to version 4 stays with exact calls.
-
-The choice concerns only what callers send. From version 4 on, the receiving member converts each plain call, so
-the log entries are exact in either case.
+Up to 0.9.0, a cluster that had run 0.2.0 or 0.3.0 could *keep plain calls* in version 5. Its commands assigned sets and
+returned results differently, and such entries are replayed in that way. A member that finds `CALLS` set to plain sets it to
+exact before it writes a command. That is final.
 """
 
 from __future__ import annotations
@@ -65,7 +43,7 @@ import msgspec
 
 from raft_engine.api.exactly_once import SessionTable
 from raft_engine.recipes.definition import attributes
-from raft_engine.recipes.definition.calls import PLAIN_VERSION, Method
+from raft_engine.recipes.definition.calls import Method
 from raft_engine.recipes.definition.program import Program, Programs, code_of, describe
 from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.definition.uses import used_by_commands
@@ -83,13 +61,15 @@ CLUSTER: Final = 0
 SORTED: Final = 2
 """Some member has a snapshot of version 2, so the order of dicts may differ between the members."""
 EXACT: Final = 3
-"""All members know version 3, and their states are exactly the same. Their calls are still plain."""
+"""The members' states are exactly the same, including the order of dicts."""
 RECORDED: Final = 4
-"""All members know version 4: they announce their programs, and can read exact calls."""
+"""The members announce their programs, and write exact calls."""
 TRACKED: Final = 5
-"""All members know version 5: they track the attributes that commands use, and announce their code."""
+"""The members track the attributes that commands use, and announce their code."""
 CALLS: Final = 2**63
 """The key in `versions` for the version of the calls. It is above every node id."""
+PLAIN_CALLS: Final = 3
+"""The value of `CALLS` in a cluster that keeps plain calls."""
 MAGIC: Final = b"\xc1"
 """The first byte of a snapshot of version 3 or later, followed by the version. No msgpack value
 begins with this byte.
@@ -116,7 +96,6 @@ class State:
         self.queries = queries
         self.owner = type(machine).__name__
         self.code = code_of(type(machine))
-        self.asks_for_exact_calls = False
         self.wants_snapshot = False
         """Whether this node has applied commands before version 4, and needs a snapshot so that it
         never replays them. The effects of those commands depend on first values and constructors,
@@ -139,7 +118,7 @@ class State:
 
     @property
     def version(self) -> int:
-        """The version of the recipes that every member knows, as of the last applied entry."""
+        """The version of the state, as of the last applied entry."""
         return self.versions.get(CLUSTER, 0)
 
     @property
@@ -154,39 +133,16 @@ class State:
 
     @property
     def keeps_plain_calls(self) -> bool:
-        """Whether calls, queries and locks behave as they did before 0.4.0."""
-        state_version = self.versions.get(CLUSTER, 0)
-        if state_version >= TRACKED:  # the stored choice decides, and without one the calls are exact
-            return self.versions.get(CALLS) == PLAIN_VERSION
-        if state_version == RECORDED:  # version 4 has no choice: its calls are exact
-            return False
-        if CALLS in self.versions:  # an upgrade is under way, and a member has stored the choice of plain calls
-            return True
-        # No choice is stored yet. The calls are plain if any node has reported an old version, under its key `-node`.
-        reports = self.versions.copy()  # another thread may apply a report meanwhile
-        return any(key < 0 and version < RECORDED for key, version in reports.items())
+        """Whether the present entry was written while the cluster kept plain calls. Version 4 had no such choice."""
+        return self.versions.get(CALLS) == PLAIN_CALLS and self.version >= TRACKED
 
     def all_know(self, version: int, members: Collection[int]) -> bool:
         """Return whether all `members` have reported this version of the recipes or a later one."""
         return bool(members) and all(self.versions.get(-node_id, 1) >= version for node_id in members)
 
-    def all_know_sessions(self, members: Collection[int]) -> bool:
-        """Return whether all `members` know version 2, which has sessions. An open session proves that."""
-        return len(self.sessions) > 0 or self.all_know(2, members)
-
-    def methods(self, *, is_command: bool) -> Methods:
-        return self.commands if is_command else self.queries
-
     @functools.cached_property
     def names(self) -> Names:
         return Names(type(self.machine))
-
-    @functools.cached_property
-    def names_of_version_3(self) -> Names:
-        names = Names(type(self.machine), is_version_3=True)
-        for name, factory in self.tracker.factories.items():
-            names.add_function(name, factory)
-        return names
 
     @functools.cached_property
     def interface(self) -> Program:

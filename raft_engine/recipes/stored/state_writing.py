@@ -1,61 +1,39 @@
 """Encodes the state of a `Replicated` object, for snapshots and digests.
 
-The version of the state (state.py) decides the encoding. From version 3 on, `State.is_exact` is true, and from
-version 4 on, `State.is_recorded` is true as well.
+Every snapshot has the encoding of version 5, even while an earlier log is replayed. `-versions` then names the version of
+the state. old_snapshots.py specifies the encodings 1 to 3.
 
-**The state, versions 1 and 2**
+**A snapshot**
 
-The state is a msgpack map of the class's attributes and `versions`. Once there are sessions, the map also has
-`-sessions`. All dicts and sets are sorted, and a reader takes the types from the annotations.
+A snapshot is the bytes `c1 05`, followed by frames. A frame is a 4-byte big-endian length and a msgpack
+array of tokens (values/exact.py), which keep all types and the order of dicts. The frames hold `-versions`, `-sessions`,
+`-programs`, `-leases` and then the attributes. Each of these is written as its name, its annotation as text, and its value.
+Classes of the engine have names that begin with `raft.`.
 
-A digest covers this map. A snapshot is the map with one more key, `-exact`, for the members that can read
-version 3. That key holds a whole snapshot of version 3, as an array of pieces.
+`-programs` and `-leases` are msgpack. A lease is identified by the index of the entry that created or renewed it.
+A snapshot of version 4 begins with `c1 04`, and lacks the fields with a star.
 
-If the map cannot hold some value of the state, snapshots and digests use version 3 instead.
-
-**The state, version 3**
-
-This encoding is exact: it keeps all types and the order of dicts.
-
-A snapshot is the bytes `c1 03`, followed by frames. A frame is a 4-byte big-endian length and a msgpack
-array of tokens (values/exact.py). The frames hold `-versions`, `-sessions` and then the attributes. Each of these
-is written as its name, its annotation as text, and its value.
-
-A digest covers the same frames, but with empty annotations and without the unannotated attributes.
+    value      field        content
+    -programs  encoded      Every program that was announced, by id
+               of_members   The id of each member's program
+               attributes   The attributes whose initial value is settled
+               code*        The hash of each member's source text
+               expected*    The program that was given to `prepare_deploy`
+    a program  held*        The attributes of a new object that the program does not otherwise list
+               unstorable*  The attributes of a new object that cannot be stored
+               indirect*    Pairs of a command and an attribute that it changes only in a helper function
+    -leases    noted        The index of the latest entry `-time`, which records the ages of the leases
+               ages         The age of each lease in milliseconds
+               waiters      For each lock, the lease of each waiter, by `process/ttl_ms`
 
 The claims of a queue have no value of their own. They are in `Shared.dicts`, under a NUL character,
 `claims/` and the queue's name. Each claim is stored as `token: [item, attempt, index of its last change,
 ttl_ms]`. A released claim is stored under the negated token.
 
-**The state, version 4**
+**A digest**
 
-A snapshot begins with `c1 04`, and has two further values, each as msgpack. Classes of the engine have
-names that begin with `raft.`.
-
-A lease is identified by the index of the entry that created or renewed it.
-
-    value      field       content
-    -programs  encoded     Every program that was announced, by id
-               of_members  The id of each member's program
-               attributes  The attributes whose initial value is settled
-    -leases    noted       The index of the latest entry `-time`, which records the ages of the leases
-               ages        The age of each lease in milliseconds
-               waiters     For each lock, the lease of each waiter, by `process/ttl_ms`
-
-From this version on, a digest covers one line for each value, with its name and the hash that
-values/digest.py defines. A digest leaves out the results in the sessions, and the attributes that the node's class
-lacks.
-
-**The state, version 5**
-
-A snapshot begins with `c1 05`, and has these further fields.
-
-    value      field       content
-    -programs  code        The hash of each member's source text
-               expected    The program that was given to `prepare_deploy`
-    a program  held        The attributes of a new object that the program does not otherwise list
-               unstorable  The attributes of a new object that cannot be stored
-               indirect    Pairs of a command and an attribute that it changes only in a helper function
+A digest covers one line for each value, with its name and the hash that values/digest.py defines. It leaves out the
+results in the sessions, the unannotated attributes, and the attributes that the node's class lacks.
 
 **The sessions**
 
@@ -75,18 +53,14 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.recipes.definition import attributes
-from raft_engine.recipes.stored.state import EXACT, MAGIC, State
+from raft_engine.recipes.stored.state import MAGIC, TRACKED, State
 from raft_engine.recipes.values.digest import Frozen, digest_lines
 from raft_engine.recipes.values.exact import CannotKeep, Purpose, Reader, Writer
-from raft_engine.recipes.values.plain import encode_in_slices
 
 SESSIONS: Final = "-sessions"
 VERSIONS: Final = "-versions"
 PROGRAMS: Final = "-programs"
 LEASES: Final = "-leases"
-EXACT_FORM: Final = "-exact"
-NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError, msgspec.MsgspecError)
-"""The errors that mean that version 2 cannot hold a value."""
 
 
 @contextlib.contextmanager
@@ -111,38 +85,18 @@ def snapshot(state: State) -> Iterator[bytes]:
     """Encode the state now. The iterator first decodes the snapshot as a check, and raises if
     that fails.
     """
-    writer = _writer(state)
+    writer = Writer(state.tracker.names, Purpose.SNAPSHOT)
     values = {**_engine_values(state, state.sessions.to_bytes()), **state.values()}
     # The attributes that only other versions of the class have are passed on unchanged.
     of_other_versions = {name: value for name, (_annotation, value) in state.foreign.items() if name not in values}
-    write_values(state, writer, values | of_other_versions, with_types=True)
-
-    # A state of version 1 or 2 is encoded in version 3 (`EXACT`), and then wrapped for the older members.
-    encoded_version = max(state.version, EXACT)
-    exact_chunks = [MAGIC + bytes([encoded_version]), *writer.finish()]
-    chunks = exact_chunks if state.is_exact else _wrapped_in_version_2(state, exact_chunks)
-    return _read_back(state, writer, chunks, is_version_3=encoded_version == EXACT)
+    write_values(state, writer, values | of_other_versions)
+    return _read_back(state, writer, [MAGIC + bytes([TRACKED]), *writer.finish()])
 
 
-def _writer(state: State) -> Writer:
-    """Return a writer of the exact encoding. Version 3 names classes by other rules than the later versions."""
-    if state.is_recorded:
-        return Writer(state.tracker.names, Purpose.SNAPSHOT)
-    return Writer(state.names_of_version_3, Purpose.VERSION_3)
-
-
-def _wrapped_in_version_2(state: State, exact_chunks: list[bytes]) -> list[bytes]:
-    """Return a snapshot of version 2 that has the exact snapshot under the key `-exact`."""
-    try:
-        return [*encode_in_slices({**_version_2(state), EXACT_FORM: exact_chunks})]
-    except NOT_VERSION_2:
-        return exact_chunks  # no member of version 2 can run with this state anyway
-
-
-def _read_back(state: State, writer: Writer, chunks: list[bytes], *, is_version_3: bool) -> Iterator[bytes]:
+def _read_back(state: State, writer: Writer, chunks: list[bytes]) -> Iterator[bytes]:
     """Check that the frames of `writer` can be decoded, and then yield the chunks."""
     with _without_collections():
-        reader = Reader(writer.names, checked_writer=writer, is_old=is_version_3)
+        reader = Reader(writer.names, checked_writer=writer)
         for _ in reader.read(writer.frames):
             # `reader.foreign` lists the values that this program cannot rebuild. Such values are expected
             # only if the state holds attributes of another version of the class.
@@ -154,31 +108,8 @@ def _read_back(state: State, writer: Writer, chunks: list[bytes], *, is_version_
 
 @_without_collections()
 def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
-    """Return the bytes that members compare.
-
-    From version 4 on, reading them puts the digest of each attribute into `parts`.
-    """
-    if state.is_recorded:
-        return _content_from_version_4(state, parts)
-    if state.is_exact:
-        return _content_of_version_3(state)
-    with contextlib.suppress(*NOT_VERSION_2):
-        chunks = [*encode_in_slices(_version_2(state))]
-        return iter(chunks)
-    return _content_of_version_3(state)  # version 2 cannot hold this state
-
-
-def _content_of_version_3(state: State) -> Iterator[bytes]:
-    # raftctl may compare this digest with that of a member of 0.3.0, so it must have the same form.
-    sessions = state.sessions.to_bytes()
-    writer = _writer(state)
-    write_values(state, writer, {**_engine_values(state, sessions), **state.declared()}, with_types=False)
-    return iter(writer.finish())
-
-
-def _content_from_version_4(state: State, parts: dict[str, str]) -> Iterator[bytes]:
-    sessions = state.sessions.to_bytes()
-    values = _engine_values(state, _without_results(sessions)) | state.declared()
+    """Return the bytes that members compare. Reading them puts the digest of each attribute into `parts`."""
+    values = _engine_values(state, _without_results(state.sessions.to_bytes())) | state.declared()
     return digest_lines({name: Frozen(value) for name, value in values.items()}, parts)
 
 
@@ -190,37 +121,24 @@ def _without_results(sessions: bytes) -> bytes:
 
 def _engine_values(state: State, sessions: bytes) -> dict[str, Any]:
     """Return the parts of the state that are not attributes."""
-    own = {VERSIONS: tuple(sorted(state.versions.items())), SESSIONS: sessions}
-    if state.is_recorded:
-        own[PROGRAMS] = msgspec.msgpack.encode(state.programs)
-        own[LEASES] = msgspec.msgpack.encode(state.leases.recorded)
-    return own
+    return {
+        VERSIONS: tuple(sorted(state.versions.items())),
+        SESSIONS: sessions,
+        PROGRAMS: msgspec.msgpack.encode(state.programs),
+        LEASES: msgspec.msgpack.encode(state.leases.recorded),
+    }
 
 
-def write_values(state: State, writer: Writer, values: dict[str, Any], *, with_types: bool) -> None:
-    """Write the name, the annotation and the value of each item. Without `with_types`, the annotation is empty."""
+def write_values(state: State, writer: Writer, values: dict[str, Any]) -> None:
+    """Write the name, the annotation and the value of each item."""
     for name, value in values.items():
         if name in state.types:
             annotation = attributes.describe(state.types[name])
         else:
             annotation, _value = state.foreign.get(name, ("", None))
         writer.write(name)
-        writer.write(annotation if with_types else "")
+        writer.write(annotation)
         try:
             writer.write(value)
         except CannotKeep as error:
             raise CannotKeep(f"{state.owner}.{name}: {error}") from None
-
-
-def _version_2(state: State) -> dict[str, Any]:
-    """Return the state as the map of version 2.
-
-    That map stores the members' versions under the key `versions`. If the application has a dict of that
-    name, the two are merged.
-    """
-    plain = state.declared()
-    of_application = plain.get("versions")
-    plain["versions"] = {**of_application, **state.versions} if isinstance(of_application, dict) else state.versions
-    if len(state.sessions):
-        plain[SESSIONS] = state.sessions.to_bytes()
-    return plain

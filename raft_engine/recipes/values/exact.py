@@ -127,8 +127,8 @@ class Catalog(Protocol):
 class Purpose(enum.Enum):
     """What an encoding is for."""
 
-    VERSION_3 = enum.auto()
-    """A snapshot or digest that version 3 of the recipes can read or compare."""
+    COMPARISON = enum.auto()
+    """The bytes only tell whether a value has changed, so fields are not marked."""
     SNAPSHOT = enum.auto()
     """Fields are marked, so that another version of their class can tell which fields hold data."""
     CALL = enum.auto()
@@ -207,7 +207,7 @@ def are_plain(level: list[Any], seen: set[int], depth_max: int, width_max: float
 class Writer:
     """Encodes values, one after the other, into `frames`."""
 
-    def __init__(self, names: Catalog, purpose: Purpose = Purpose.VERSION_3) -> None:
+    def __init__(self, names: Catalog, purpose: Purpose = Purpose.COMPARISON) -> None:
         self._purpose = purpose
         self.frames: list[bytes] = []
         self.repeated: set[int] = set()
@@ -321,7 +321,7 @@ class Writer:
 
     def _shape_number(self, cls: type, kind: Kind, fields: dict[str, Any]) -> int:
         """Return the number of an object's shape, which is defined at its first use."""
-        field_marks = field_marks_of(cls, fields) if fields and self._purpose is not Purpose.VERSION_3 else ""
+        field_marks = field_marks_of(cls, fields) if fields and self._purpose is not Purpose.COMPARISON else ""
         key = (cls, field_marks, *fields)
         shape_number = self._shape_numbers.get(key)
         if shape_number is None:

@@ -1,8 +1,8 @@
 """Converts plain data to an annotated type.
 
-This is needed for snapshots of version 2, which hold plain msgpack (`announcing.py` lists the
-versions), and for attributes whose annotation has changed. Python does not enforce annotations,
-so a state may hold None or a scalar of another type anywhere. Such values are kept as they are.
+This is needed for snapshots of version 2, which hold plain msgpack (stored/old_snapshots.py), and for attributes
+whose annotation has changed. Python does not enforce annotations, so a state may hold None or a scalar of another
+type anywhere. Such values are kept as they are.
 """
 
 from __future__ import annotations

@@ -435,8 +435,8 @@ PATTERN: Final[Kind] = Kind(
     "Pattern", lambda value: (value.pattern, value.flags), build=lambda _cls, parts: re.compile(*parts)
 )
 URL: Final[Kind] = Kind("Url", lambda value: (str(value),), build=lambda cls, parts: cls(_only(str, parts)))
-"""Patterns and URLs occur in the fields of Pydantic models. They are not in `KINDS`, because 0.4.0 cannot
-read them. Instead they get names like the application's classes, so a call that contains one is written
+"""Patterns and URLs occur in the fields of Pydantic models. They are not in `KINDS`, because that would
+change the ids of stored programs. Instead they get names like the application's classes, so a call that contains one is written
 only if the programs of all members have that class.
 """
 BUILT_IN: Final[dict[str, type]] = {kind.name: cls for cls, kind in KINDS.items()}

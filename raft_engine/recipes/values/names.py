@@ -3,7 +3,7 @@
 Decoding imports nothing, and finds only what `Names` offers. A name omits the module where
 possible, because the module is `__main__` in some processes, and because a class may move.
 
-*Version 3* is that version of the recipes' snapshots (`announcing.RECIPES_VERSION`). Its names must
+*Version 3* is that version of the recipes' snapshots (stored/old_snapshots.py). Its names must
 stay readable, so `Names` can also follow its rules. `_Rules` lists the differences.
 """
 

@@ -1,35 +1,26 @@
 """The entries that a member writes by itself: its versions, its program, and the ages of leases.
 
-Members may run different releases of this package, and different versions of the application's class. So each
-member tells the others through the log what it runs:
-
-1. It reports the versions that it knows, in a form that all releases read.
-2. Once every member has reported version 4, it announces its program. The first announcement moves the cluster to version
-   4.
-
-Numbers such as "version 4" refer to the format of this package's entries, and `RECIPES_VERSION` lists them.
-`state.is_exact` is true from version 3 on, and `state.is_recorded` from version 4 on.
-`due_entries` decides what a member has yet to tell, and `Announcer` writes it.
+Members may run different versions of the application's class. So each member announces its program in the log, and
+writes no command before that. `due_entries` decides what a member has yet to tell, and `Announcer` writes it.
 
 **Reports**
 
-`Report(key, value)` sets one key of `State.versions` (state.py). For example, node 7 may write:
+`Report(key, value)` sets one key of `State.versions`, which state.py explains. For example, node 7 may write:
 
-    Report(7, 2)                     Node 7 knows version 2 of the application's commands.
-    Report(-7, 5)                    Node 7 knows version 5 of this package's entries.
-    Report(CLUSTER, SORTED)          All nodes must sort their dicts when version 3 begins.
-    Report(CALLS, _PLAIN_CALLS)      The cluster uses plain calls.
-    Report(CALLS + 7, _EXACT_CALLS)  Node 7 wishes for exact calls.
+    Report(-7, 5)            Node 7 knows version 5 of this package's entries.
+    Report(7, 2)             Node 7 has commands with `since=2`.
+    Report(CLUSTER, SORTED)  All nodes must sort their dicts when version 3 begins.
+    Report(CALLS, RECORDED)  The cluster no longer keeps plain calls.
 
 **Formats**
 
-The entries other than reports are calls in the plain form (codec.py), with the following names and arguments:
+These entries are in the plain form (codec.py), with the following names and arguments:
 
-- `-program`: `node`; `members`; `program`, the msgpack of a `Program`, whose id is the first 12
+- The empty name, for a report: `node`, which is the key; `version`; `members`.
+- `-deployment`: `node`; `members`; `program`, the msgpack of a `Program`, whose id is the first 12
   hexadecimal digits of its SHA-256; `first_values`, the msgpack `[[attribute, …], frames]`, whose
-  frames have the first values of those attributes that are unchanged.
-- `-deployment`: the same, and `code`. It replaces `-program` once every member has reported version 5,
-  and the first such entry begins that version. Earlier releases stop at it.
+  frames have the first values of those attributes that are unchanged; `code`. The first such entry begins version 5.
+- `-program`: the same without `code`. Only logs of version 4 have this entry, and the first one began that version.
 - `-prepare_deploy`: `program`, a `Program` or nil. A member writes it for a caller of `prepare_deploy`.
 - `-time`: `since`, the index of the previous such entry; `passed_ms` since then; `ages` of leases in
   ms, by the index of their last change.
@@ -38,7 +29,6 @@ The entries other than reports are calls in the plain form (codec.py), with the 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
 from collections.abc import Callable, Collection, Iterable
@@ -48,11 +38,11 @@ import msgspec
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
-from raft_engine.recipes.definition.calls import PLAIN_VERSION, decode_call, encode_call
+from raft_engine.recipes.definition.calls import decode_call, encode_call
 from raft_engine.recipes.definition.program import Program, Programs
 from raft_engine.recipes.stored.leases import Lease, TimeNote
-from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, State
-from raft_engine.recipes.versions.first_values import Announcement, Deployment, unsettled_values
+from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, PLAIN_CALLS, RECORDED, SORTED, TRACKED, State
+from raft_engine.recipes.versions.first_values import Deployment, unsettled_values
 from raft_engine.recipes.versions.replaying import may_fail_from_start
 from raft_engine.recipes.versions.set_aside import set_aside
 from raft_engine.recipes.versions.starting import check_version
@@ -62,27 +52,13 @@ from raft_engine.types.deploys import SetAside
 from raft_engine.types.unreadable import UNREADABLE
 
 RECIPES_VERSION: Final = TRACKED
-"""The version of this package's entries.
-
-- Version 1 has commands.
-- Version 2 (`SORTED`) adds sessions, and locks with a queue.
-- Version 3 (`EXACT`) adds exact snapshots, and claims.
-- Version 4 (`RECORDED`) adds exact calls, programs, and the ages of leases.
-- Version 5 (`TRACKED`) adds the hashes of the members' code, all attributes to programs, and `prepare_deploy`.
-"""
-_PLAIN_CALLS: Final = PLAIN_VERSION
-_EXACT_CALLS: Final = RECORDED
-"""The two forms of calls. A report gives each as the number of a version that uses it."""
+"""The version of this package's entries. state.py lists the earlier ones, which are only read."""
 REPORT: Final = ""
 ANNOUNCEMENT: Final = "-program"
 DEPLOYMENT: Final = "-deployment"
 EXPECTATION: Final = "-prepare_deploy"
 TIME_NOTE: Final = "-time"
 """The names of the entries that a member writes by itself. No command can have such a name."""
-REPORTS_S: Final = 1.0
-"""How long the first call waits for the other members to report their versions. The reports arrive
-just after a new cluster has elected its first leader.
-"""
 PAUSE_S: Final = 0.5
 """The pause between two scans of the leases."""
 BUSY_PAUSE: Final = 100
@@ -133,90 +109,66 @@ def members_of(raft: ServiceRaft) -> Collection[int]:
 
 def due_entries(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[bytes]:
     """Return the entries that a node still has to write. More may become due once these are applied."""
-    version_reports = [
-        *_reports_on_commands(state, node),
-        *_reports_on_recipes(state, node, members, has_snapshot=has_snapshot),
-    ]
-    reports = [*_reports_on_calls(state, node, members), *version_reports]
-    entries = [entry_of(REPORT, report) for report in reports]
-    if not _is_announcement_due(state, node, members):
-        return entries
-    would_begin_version_4 = not state.is_recorded
-    if would_begin_version_4 and version_reports:
-        return entries  # the announcement waits until these reports are applied
-    return [_announcement(state, node, members), *entries]
+    if _may_differ_in_order(state):
+        return [
+            entry_of(REPORT, report)
+            for report in _reports_to_agree_on_order(state, node, members, has_snapshot=has_snapshot)
+        ]
+    entries = [entry_of(REPORT, report) for report in _due_reports(state, node)]
+    if _is_announcement_due(state, node):
+        announcement = Deployment(node, tuple(members), state.full_program.encoded, unsettled_values(state), state.code)
+        entries.append(entry_of(DEPLOYMENT, announcement))
+    return entries
 
 
-def _reports_on_commands(state: State, node: int) -> list[Report]:
-    """Return this node's due report on the version of the application's commands, if any."""
+def _due_reports(state: State, node: int) -> list[Report]:
+    reports = []
+    if state.versions.get(CALLS) == PLAIN_CALLS:
+        reports.append(Report(CALLS, RECORDED))
     commands_version = max((command.since for command in state.commands.values()), default=1)
-    has_reported = state.versions.get(node, 1) == commands_version
-    return [] if has_reported else [Report(node, commands_version)]
+    if state.versions.get(node, 1) != commands_version:  # a member of 0.9.0 holds such commands back until it is told
+        reports.append(Report(node, commands_version))
+    if state.versions.get(-node) != RECIPES_VERSION or not state.is_exact:
+        # With only this node as `members`, the report begins version 3 at once.
+        reports.append(Report(-node, RECIPES_VERSION, members=(node,)))
+    return reports
 
 
-def _reports_on_recipes(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[Report]:
-    """Return this node's due reports on the version of the recipes ("The switch to version 3" in state.py)."""
-    recipes_key = -node
-    own_version = Report(recipes_key, RECIPES_VERSION, tuple(members))
-    has_reported = state.versions.get(recipes_key, 1) == RECIPES_VERSION
+def _is_announcement_due(state: State, node: int) -> bool:
+    """Return whether this node has yet to announce its program, or the hash of its code."""
+    programs = state.programs
+    if state.version < TRACKED:
+        return True
+    return programs.of_members.get(node) != state.program.id or programs.code.get(node, "") != state.code
+
+
+def _may_differ_in_order(state: State) -> bool:
+    """Return whether 0.2.0 has written the state, and the members have yet to agree on the order of its dicts."""
+    if state.is_exact:
+        return False
+    reports = state.versions.copy()  # another thread may apply a report meanwhile
+    return any(key <= CLUSTER and version == SORTED for key, version in reports.items())
+
+
+def _reports_to_agree_on_order(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[Report]:
+    """Return this node's due reports in a state of 0.2.0 ("The order of dicts" in old_snapshots.py)."""
+    own_version = Report(-node, RECIPES_VERSION, tuple(members))
+    has_reported = state.versions.get(-node) == RECIPES_VERSION
     if has_reported:
-        # Only a report can begin version 3, so the node repeats its report for that purpose.
-        may_begin_version_3 = not state.is_exact and state.all_know(EXACT, members)
-        return [own_version] if may_begin_version_3 else []
-
-    is_order_of_dicts_settled = CLUSTER in state.versions  # sorting is requested already, or version 3 has begun
-    if has_snapshot and not is_order_of_dicts_settled:
-        # A snapshot from before version 3 has sorted dicts. To get the same order, all nodes must sort theirs.
-        request_to_sort = Report(CLUSTER, SORTED)
-        return [request_to_sort, own_version]
+        # Only a report can begin version 3, so the node repeats its report once the last other member has left.
+        return [own_version] if state.all_know(EXACT, members) else []
+    if has_snapshot and state.version != SORTED:
+        return [Report(CLUSTER, SORTED), own_version]
     return [own_version]
 
 
-def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list[Report]:
-    """Return this node's due reports on the form of calls ("Plain calls" in state.py).
-
-    A cluster that has run an old release keeps plain calls until every member wishes for exact ones.
-    """
-    versions = state.versions
-    if not state.keeps_plain_calls or node not in members:
-        return []
-    if not state.is_recorded:
-        # The upgrade will overwrite the old release's reports, so the choice of plain calls needs a key of its own.
-        return [] if CALLS in versions else [Report(CALLS, _PLAIN_CALLS)]
-
-    own_wish = _EXACT_CALLS if state.asks_for_exact_calls else _PLAIN_CALLS
-    others_wish_exact = all(versions.get(CALLS + member) == _EXACT_CALLS for member in members if member != node)
-    if own_wish == _EXACT_CALLS and others_wish_exact:
-        return [Report(CALLS, _EXACT_CALLS)]  # switches the whole cluster
-    own_wish_key = CALLS + node
-    if versions.get(own_wish_key, _PLAIN_CALLS) == own_wish:
-        return []
-    return [Report(own_wish_key, own_wish)]
-
-
-def _is_announcement_due(state: State, node: int, members: Collection[int]) -> bool:
-    """Return whether this node can announce its program, and has not done so."""
-    if state.version >= TRACKED:  # version 5 also records the hash of the node's code
-        has_new_code = state.programs.code.get(node, "") != state.code
-        return has_new_code or state.programs.of_members.get(node) != state.program.id
-    if state.all_know(TRACKED, members):
-        return True  # the announcement will begin version 5
-    if _may_use(RECORDED, state, members):
-        return state.programs.of_members.get(node) != state.program.id
-    return False  # some member could not read an announcement
-
-
-def _announcement(state: State, node: int, members: Collection[int]) -> bytes:
-    """Return the entry that announces this node's program, in the newest form that all members read."""
-    values = unsettled_values(state)
-    if _may_use(TRACKED, state, members):
-        return entry_of(DEPLOYMENT, Deployment(node, tuple(members), state.full_program.encoded, values, state.code))
-    return entry_of(ANNOUNCEMENT, Announcement(node, tuple(members), state.interface.encoded, values))
-
-
-def _may_use(version: int, state: State, members: Collection[int]) -> bool:
-    """Return whether the state has reached this version of the recipes, or all members know it."""
-    return state.version >= version or state.all_know(version, members)
+def _has_due_entry(state: State, node: int, members: Collection[int]) -> bool:
+    """Return whether `due_entries` has anything for a member to write, without building the entries."""
+    if node not in members:
+        return False
+    if _may_differ_in_order(state):
+        return bool(_reports_to_agree_on_order(state, node, members, has_snapshot=False))
+    return bool(_due_reports(state, node)) or _is_announcement_due(state, node)
 
 
 def _programs_differ(state: State, members: Collection[int]) -> bool:
@@ -251,39 +203,30 @@ class Announcer:
         self._old_writes: list[tuple[int, int]] = []
         """The session and number of each write whose result `forget_results` will drop at `_forgets_at`."""
         self._forgets_at = 0.0
-        self._has_waited_for_reports = False
-        """Whether a call has waited for the other members' reports since the engine started."""
+        self._has_had_call = False
+        """Whether a call has caught up with the log since the engine started."""
         self._logged_set_aside: SetAside | None = None
         """The set-aside attributes that the log was last told of, so that each change is logged once."""
         self._ready_with: tuple[Collection[int], Programs, dict[int, int]] | None = None
         """The members, programs and versions with which this node was last found to be ready."""
 
     def _has_due_entry(self, raft: ServiceRaft) -> bool:
-        """Return whether this node has a report or an announcement to write.
+        return _has_due_entry(self._state, raft.node_id, members_of(raft))
 
-        Unlike `due_entries`, this builds no entry, and ignores the reports of the node's own versions. Those
-        versions do not change while the node runs, so `run` reports them in its first round.
-        """
-        state = self._state
-        members = members_of(raft)
-        if _reports_on_calls(state, raft.node_id, members):
-            return True
-        may_begin_version_3 = not state.is_exact and state.all_know(EXACT, members)
-        if may_begin_version_3:
-            return True
-        return raft.node_id in members and _is_announcement_due(state, raft.node_id, members)
+    def _is_ready(self, raft: ServiceRaft) -> bool:
+        return self._state.version >= TRACKED and not self._has_due_entry(raft)
 
     async def run(self, raft: ServiceRaft) -> None:
         """Write each entry when it is due, until the engine stops."""
-        self._has_waited_for_reports = False
-        has_reported_own_versions = False
+        self._has_had_call = False
+        has_caught_up = False  # until then, an outdated state may hide what is due
         was_scan_slow = False
         pause_s = PAUSE_S
         while not raft.is_closed:
             try:
-                if not has_reported_own_versions or self._has_due_entry(raft):
+                if not has_caught_up or self._has_due_entry(raft):
                     await self._write_due_entries(raft)
-                    has_reported_own_versions = True
+                    has_caught_up = True
                 self._log_set_aside(raft)
                 if was_scan_slow:
                     time_note, scan_s = await raft.look(InThread(self._forget_and_scan))
@@ -294,7 +237,7 @@ class Announcer:
                 await self._prevent_full_replay(raft)
                 was_scan_slow = BUSY_PAUSE * scan_s > PAUSE_S
                 pause_s = max(PAUSE_S, BUSY_PAUSE * scan_s)
-                await self._pause(raft, pause_s)
+                await asyncio.sleep(pause_s)
             except Rejected:
                 logger.exception(
                     "the leader rejected the description of the replicated class that node %s sent", raft.node_id
@@ -302,15 +245,6 @@ class Announcer:
                 await asyncio.sleep(pause_s)
             except RaftError:  # the next round tries again, unless the engine has stopped
                 await asyncio.sleep(pause_s)
-
-    async def _pause(self, raft: ServiceRaft, pause_s: float) -> None:
-        """Pause between two rounds. Before version 4, wake up as soon as the others' reports make an entry due."""
-        awaits_reports = not self._state.is_recorded and not self._has_due_entry(raft)
-        if awaits_reports:
-            with contextlib.suppress(WaitTimeout):
-                await raft.wait(pause_s).metrics(lambda _: self._has_due_entry(raft), "the reports of all members")
-        else:
-            await asyncio.sleep(pause_s)
 
     def _log_set_aside(self, raft: ServiceRaft) -> None:
         aside = set_aside(self._state, members_of(raft))
@@ -326,14 +260,10 @@ class Announcer:
         def due(_machine: object) -> list[bytes]:
             return due_entries(self._state, raft.node_id, members_of(raft), has_snapshot=raft.metrics().snapshot.index > 0)
 
-        # Each round may make the next one due: the node's versions, the switch to version 3, its program.
-        for _ in range(3):
-            entries = await raft.read(InThread(due))
-            await _check_may_announce(self._state, raft)
-            for data in entries:
-                await raft.client_write(data, forward=True)
-            if not entries or not self._has_due_entry(raft):
-                return
+        entries = await raft.read(InThread(due))
+        await _check_may_announce(self._state, raft)
+        for data in entries:
+            await raft.client_write(data, forward=True)
 
     def _forget_and_scan(self, _machine: object) -> tuple[TimeNote | None, float]:
         """Drop old results and scan the leases. Return the time note that is due, if any, and the scan's CPU seconds."""
@@ -368,14 +298,14 @@ class Announcer:
 
         Otherwise the last results of a client that has ended would stay in every snapshot. The
         numbers of the writes stay, so no write is applied twice. Each node decides by its own
-        clock, because digests leave out the results from version 4 on.
+        clock, because digests leave out the results.
 
         A result has no timestamp. So every `RESULTS_S`, this method drops the results of the writes that it listed
         last time, and lists the present writes for the next time.
         """
         state = self._state
         now = state.leases.now()
-        if state.is_recorded and now >= self._forgets_at:
+        if now >= self._forgets_at:
             for session, serial in self._old_writes:
                 state.sessions.keep(session, serial, None)
             self._old_writes = state.sessions.writes()
@@ -391,13 +321,13 @@ class Announcer:
             Fatal: The engine has stopped.
         """
         situation = (members_of(raft), self._state.programs, self._state.versions.copy())
-        is_first_call = not self._has_waited_for_reports
+        is_first_call = not self._has_had_call
         if not is_first_call and situation == self._ready_with:
             return  # nothing has changed since this node was last found to be ready
         # A node that lags could miss the end of a deploy, and set aside attributes that all members have by now.
         # So during a deploy, each call catches up with the log.
         is_deploying = _programs_differ(self._state, members_of(raft))
-        if is_first_call or self._has_due_entry(raft) or is_deploying:
+        if is_first_call or is_deploying or not self._is_ready(raft):
             await self._catch_up_and_await_announcement(raft, timeout_s)
         else:
             self._ready_with = situation
@@ -407,26 +337,13 @@ class Announcer:
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
         await raft.read(lambda _: None, timeout_s=timeout_s)  # catch up with the log
-        if not self._has_waited_for_reports:
-            with contextlib.suppress(WaitTimeout):
-                await raft.wait(min(REPORTS_S, timeout_s)).metrics(lambda _: self._has_heard_all(raft), "all reports")
-            self._has_waited_for_reports = True
+        self._has_had_call = True
         remaining_s = max(0.0, deadline - now())
         try:
-            await raft.wait(remaining_s).metrics(lambda _: not self._has_due_entry(raft), "this node's program")
+            await raft.wait(remaining_s).metrics(lambda _: self._is_ready(raft), "this node's program")
         except WaitTimeout as error:
-            raise raft.no_leader(
-                "no leader recorded this node's version of the class in time; the call was not carried out"
-            ) from error
+            cause = "no leader recorded this node's version of the class in time"
+            if _may_differ_in_order(self._state):
+                cause = "data of raft_engine 0.2.0 takes no command until every member has started, or was removed"
+            raise raft.no_leader(f"{cause}; the call was not carried out") from error
         self._log_set_aside(raft)
-
-    def _has_heard_all(self, raft: ServiceRaft) -> bool:
-        """Return whether all members have announced their programs.
-
-        If some member has not reported version 4, it is enough that all have reported version 2 or later.
-        """
-        state = self._state
-        members = members_of(raft)
-        if state.all_know(RECORDED, members):
-            return all(node in state.programs.of_members for node in members)
-        return state.all_know(SORTED, members)

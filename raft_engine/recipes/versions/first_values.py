@@ -14,8 +14,8 @@ import msgspec
 
 from raft_engine.recipes.definition.tracking import encoded
 from raft_engine.recipes.definition.uses import used_by_commands
+from raft_engine.recipes.stored.attribute_reading import read_values
 from raft_engine.recipes.stored.state import CALLS, CLUSTER, RECORDED, TRACKED, State
-from raft_engine.recipes.stored.state_reading import read_values
 from raft_engine.recipes.stored.state_writing import write_values
 from raft_engine.recipes.values.exact import Purpose, Writer
 
@@ -96,7 +96,7 @@ def _unchanged_values(state: State, names: list[str]) -> bytes:
     """Return the values of those of the named attributes that have not changed yet, encoded as in a snapshot."""
     writer = Writer(state.names, Purpose.SNAPSHOT)
     untouched = [*filter(state.tracker.is_untouched, names)]
-    write_values(state, writer, {name: getattr(state.machine, name) for name in untouched}, with_types=True)
+    write_values(state, writer, {name: getattr(state.machine, name) for name in untouched})
     return b"".join(writer.finish())
 
 
@@ -119,9 +119,8 @@ def record(state: State, announcement: Announcement) -> None:
 def _keep_exact_calls(state: State) -> None:
     """Keep the encoding of calls unchanged when the state moves from version 4 to version 5.
 
-    The entry `versions[CALLS]` can ask for plain calls ("Plain calls" in state.py). A state of version 4 ignores that
-    entry and always uses exact calls, but a state of version 5 obeys it. If the entry stayed, calls would become plain
-    again, and results would change.
+    The entry `versions[CALLS]` can ask for plain calls ("Plain calls" in state.py). A state of version 4 ignored that
+    entry, whereas one of version 5 obeys it. If the entry stayed, a replay would give another state.
     """
     state.versions.pop(CALLS, None)
 

@@ -8,8 +8,7 @@ restarts without this attribute. Nodes 1 and 2 then use the old prices.
 - If node 3 runs newer code that always uses the new prices, the nodes store different data.
 
 **Why the log cannot decide.** The log records only the `Program` of each version. Those two versions of node 3
-may have the same program, so the log cannot tell them apart. Nor can the members stop setting attributes
-aside, because members of 0.5.0 would go on doing so.
+may have the same program, so the log cannot tell them apart.
 
 **Design.** Before a node serves or announces such a version, it asks the other members what they need (starting.py).
 Only a member that still runs with the attribute can object. So a single node, or a cluster that is
@@ -42,15 +41,15 @@ logger = logging.getLogger("raft_engine.recipes")
 
 
 class _Conflict(NamedTuple):
-    """An attribute that a version lacks, although commands need it. `reader` is such a command, if one is known."""
+    """An attribute that a version lacks, although commands need it. `reader` is such a command."""
 
     attribute: str
-    reader: str | None
+    reader: str
 
     @property
     def use(self) -> str:
         """The words that follow "the attribute X, which" in a message."""
-        return "commands still use" if self.reader is None else f"the command {self.reader} may still read"
+        return f"the command {self.reader} may still read"
 
 
 def readers(state: State, among: Collection[str] | None = None) -> dict[str, list[str]]:
@@ -109,10 +108,7 @@ def removed_attributes(state: State, members: Collection[int]) -> set[str]:
 
 def objection(state: State, removed: Collection[str], node: int, needs: Needs) -> str:
     """Return why this node cannot run beside the member `node`, or an empty string."""
-    if needs.readers is None:  # the member runs a release before 0.6.0
-        conflict = _first_changed(state, removed, node, needs)
-    else:
-        conflict = _first_read(needs.readers, removed, state.program)
+    conflict = _first_read(needs.readers, removed, state.program)
     if conflict is None:
         return ""
     return (
@@ -132,20 +128,6 @@ def _first_read(by_attribute: dict[str, list[str]], removed: Collection[str], pr
             if command in program.commands:
                 return _Conflict(name, reader=command)
     return None
-
-
-def _first_changed(state: State, removed: Collection[str], node: int, needs: Needs) -> _Conflict | None:
-    """Return the first removed attribute that the commands of `node` change, or None if there is none.
-
-    A member before 0.6.0 does not say what its commands read, so its program in the log is used instead.
-    That program counts only if it describes the class that the member runs. An attribute counts only if
-    this node holds a value for it (`State.foreign`).
-    """
-    program = state.programs.in_force([node]).get(node)
-    if program is None or program.interface_id != needs.interface_id:
-        return None
-    changed = sorted(program.changed_attributes.intersection(removed, state.foreign))
-    return _Conflict(changed[0], reader=None) if changed else None
 
 
 def check_prepared(state: State, version: Program) -> None:

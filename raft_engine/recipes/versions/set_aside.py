@@ -1,7 +1,7 @@
 """Reports the attributes that admission.py sets aside during a deploy or after `prepare_deploy`.
 
 The report follows the programs in the log, so it includes members that are down. It is not an alarm,
-because a released raftctl fails `health` for any alarm that it does not know, which would stall rolling deploys.
+because an alarm fails `raftctl health`, which would stall rolling deploys.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reads the golden snapshots and logs in the directories v2 to v5, each of which is named after a version of the recipes.
 
-They are never made anew. `theatre` and `rollback` have scripts of their own, and 0.9.0 wrote the others:
+They are never made anew. theatre.py and make_rollback.py describe their own files, and 0.9.0 wrote the others:
 
     v2/shop-with-exact  `make_shops.made(Shop, 2)`, in version 2 with the key `-exact`
     v2/fatal            `shop.Fatal` after `refuse`, which version 2 cannot hold, so that it is in encoding 3
