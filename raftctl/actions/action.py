@@ -63,7 +63,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         details: Further fields for `--dry-run -o json`.
         again: Makes the plan for a later poll, with the same choices, such as the node. Every plan that needs a
             confirmation has it, unless it `has_lasting_rules`. `plan_for` sets it.
-        has_lasting_rules: The rules judge only the command's input, and each write has a condition of its own.
+        has_lasting_rules: The rules judge only the command's input, and revisions on which each write is conditional.
             So no time that passes can refuse the plan, or make it grow.
         scope: A phrase for each action or cost that depends on the cluster's state, such as "deposing node 1". Ordinary
             writes change no phrase. The plan has *grown* if `again` has a further phrase, warning or tier.

@@ -115,7 +115,7 @@ class Caller:
             access_version = self.access.refresh()
             call.sent_at = self.driver.now()
             try:
-                call.endpoint = self.endpoints.choose(call, retries)
+                call.endpoint = call.only_at or self.endpoints.choose(call, retries)
                 return await self._attempt(call.endpoint, request, call, retries)
             except TooLateError:
                 if not call.errors:

@@ -40,20 +40,20 @@ class _CommandCaller(Caller):
 
     Attributes:
         balancers: The endpoints at which a poll has met several nodes.
-        before_next_write: Is called once, when a node has been found for a write. It may read keys.
+        before_write: Gets the URL of each attempt of a write, unless an earlier attempt may have taken effect.
+            It may read keys, and its error is that of the attempt. Only a call that fails takes the write's time.
     """
 
     http: Http
     members: Members
     poll: Callable[[], object]
     balancers: set[str]
-    before_next_write: Callable[[], None] | None = None
+    before_write: Callable[[str], None] | None = None
 
     async def _attempt(self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
-        if request.is_write and (prepare := self.before_next_write) is not None:
-            self.before_next_write = None
+        if request.is_write and not call.may_be_written and self.before_write is not None:
             begun = self.driver.now()
-            prepare()
+            self.before_write(url)
             retries.ends_at += self.driver.now() - begun
         return await super()._attempt(url, request, call, retries)
 

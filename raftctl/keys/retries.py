@@ -58,6 +58,7 @@ class Call:
         persists: Also wait out an unexpected refusal, or a server that is no node, because these endpoints have worked before.
         left_s: What is left of `timeout_s`, if earlier calls have used a part of it.
         needs_leader: Whether a follower refuses the request.
+        only_at: The endpoint for a call that is made `once`, instead of the best one.
 
     Attributes:
         endpoint: Where the last attempt went.
@@ -80,6 +81,7 @@ class Call:
     names_timeout: bool = True
     left_s: float = math.inf
     needs_leader: bool = False
+    only_at: str = ""
     request_id: str = ""
     endpoint: str = ""
     sent_at: float = 0.0

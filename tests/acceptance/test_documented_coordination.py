@@ -110,7 +110,7 @@ def test_stop_a_holder(shop, tmp_path):
         started.append(shop.start_raftctl(*lock, f"! grep -qs '^State:.[^ZX]' /proc/{pid_in(tmp_path / 'pid')}/status"))
         assert any("waiting" in line for line in iter(started[1].stderr.readline, ""))
         for unsafe in (["shop/jobs/mailer"], ["--prefix", "shop/jobs/"]):
-            assert f"pid {holder.pid}" in shop.raftctl("kv", "delete", *unsafe, "--dry-run").stderr
+            assert f"pid {holder.pid}" in shop.raftctl("kv", "delete", *unsafe, "--dry-run", code=5).stderr
         with reading(shop, PAGE, "Stop a holder") as reader:
             assert "warning" not in reader.next().stderr
         assert [one.wait(DEADLINE_S) for one in started] == [9, 0]

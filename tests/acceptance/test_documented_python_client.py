@@ -70,7 +70,7 @@ def test_a_service_works_through_the_three_main_commands_and_a_lost_lock(shop, h
             shop.raftctl(*line.split(), "--yes", "--confirm", "demo")
             shop.put("shop/config/colour", line.encode())
             prints({"shop/config/colour": line.encode()})
-        shop.raftctl("kv", "delete", MAILER)
+        shop.raftctl("kv", "delete", MAILER, "--override", "held-locks")
         prints(f"working with the token {token()}")
         assert b"10.0.1.1:8000" == shop[2].read(INSTANCE)
 

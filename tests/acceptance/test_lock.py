@@ -184,7 +184,7 @@ def test_a_leftover_keeps_the_lock_and_is_named_despite_quiet(shared, job):
 def test_a_key_that_is_deleted_between_two_renewals_gives_9(shared, job):
     holder = job.start(shared, UNTIL_TOLD, "--ttl", "1h")
     assert job.pid
-    shared.raftctl("kv", "delete", job.key)
+    shared.raftctl("kv", "delete", job.key, "--override", "held-locks")
     job.finish()
     assert code_of(holder) == 9
 
@@ -257,7 +257,7 @@ def test_the_command_of_a_cut_off_raftctl_ends_first(make_cluster, job):
 def test_a_deleted_key_stops_the_command(shared, job):
     holder = job.start(shared, STUBBORN, "--ttl", "5s")
     pid = job.pid
-    shared.raftctl("kv", "delete", job.key)
+    shared.raftctl("kv", "delete", job.key, "--override", "held-locks")
     assert code_of(holder) == 9
     assert has_ended(pid)
 

@@ -262,7 +262,7 @@ def test_an_interrupt_while_the_result_is_printed_does_not_change_the_exit_code(
 def test_a_signal_after_a_run_has_ended_changes_no_code(cluster, raftctl, monkeypatch, number):
     monkeypatch.setattr(ClusterLock, "release", sends(number, ClusterLock.release))
     raftctl(LINE)
-    cluster.answers("/v1/node/wipe", httpx.Response(500, json={"code": "internal", "title": "x", "detail": "x"}))
+    cluster.answers("/v1/node/wipe", problem(500, "internal"))
     raftctl(LINE, code=8)
     assert {"undone", "done"} == {each.outcome for each in read_runs()}
 

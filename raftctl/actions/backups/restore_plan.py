@@ -48,6 +48,7 @@ from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backups.backup_file import BackupFile, Row
 from raftctl.actions.backups.backup_history import History
 from raftctl.actions.keys.expiring_keys import pages_with_ttls
+from raftctl.actions.keys.held_locks import no_held_locks
 from raftctl.actions.keys.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys
 from raftctl.actions.keys.ttl_effects import TtlEffect, TtlEffects
 from raftctl.advice import FILE, Advice, Command, Hint, see
@@ -243,7 +244,7 @@ class Planner:
             cluster=cluster,
             tier=effect.tier,
             has_work=bool(effect.written or effect.deleted),
-            findings=self._findings(effect.deleted),
+            findings=[*self._findings(effect.deleted), no_held_locks(tally.with_ttl.holders)],
             has_lasting_rules=True,
             steps=[*self._lines(tally.keys, Fate.ADDED, Fate.REPLACED, Fate.DELETED), *tally.with_ttl.lines, *remarks],
             details=self._details(cluster, effect, tally.keys) | tally.with_ttl.json_fields,

@@ -1,77 +1,47 @@
-"""Warns before a command deletes or overwrites a held lock, which is an expiring key whose value names a holder.
-
-The reads for a warning never fail a write: their errors are not raised, and their time does not count toward
-`--timeout`. Those for a single key are stale reads, which wait for no election.
-"""
+"""The rule `held-locks`: no command deletes or overwrites a held lock, which is an expiring key that names a holder."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
+from itertools import islice
 from typing import Final
 
-from raftctl.actions.keys.expiring_keys import expiring_pages, with_ttl
-from raftctl.client.interface import find_key
+from raftctl.actions.keys.expiring_keys import expiring_pages
+from raftctl.actions.perform import warn_of
+from raftctl.advice import KEY, Advice, Command, Placeholder
+from raftctl.checks.findings import Finding, apply_relevant_overrides, enforce, finding, unknown
 from raftctl.cluster.lock_holder import LockHolder, holder_in
-from raftctl.cluster.models import Value
-from raftctl.errors import CtlError, or_error
+from raftctl.errors import CtlError, ignoring
+from raftctl.keys.retries import Call
+from raftctl.keys.values import as_text
 from raftctl.session import Session
 from raftctl.text import printable
 
-_READ_WITHIN_S: Final = 2.0
+_REQUIRED: Final = "no held lock"
+_NAMED_MAX: Final = 5
+_OVERRIDE: Final = "if two jobs may run at once, add --override held-locks"
 
 
-def warn_of_locks(session: Session, holders: Mapping[bytes, LockHolder]) -> None:
-    """Name the holders of the locks that are about to be broken, also with `--quiet`."""
+def no_held_locks(holders: Mapping[bytes, LockHolder]) -> Finding:
+    """Return the rule for a change that would break these locks."""
     if not holders:
-        return
-    locks = ", ".join(
+        return finding("held-locks", True, "no held lock is affected", _REQUIRED, overridable=True)
+    named = ", ".join(
         f"the lock {printable(key.decode('utf-8', 'backslashreplace'))} is held by {holder}"
-        for key, holder in holders.items()
+        for key, holder in islice(holders.items(), _NAMED_MAX)
     )
-    session.output.warn(
-        f"{locks}; after this change, two jobs may run at once",
-        "the safe way to stop a holder is to overwrite its key with the same --ttl",
-        always=session.output.stderr_takes_text,
-    )
+    if len(holders) > _NAMED_MAX:
+        named += f", and {len(holders) - _NAMED_MAX:,} more locks are held"
+    key = as_text(next(iter(holders))) if len(holders) == 1 else KEY
+    stop = Command("kv put", key, "stopped", ttl=Placeholder("TTL"))
+    hint = Advice("to stop a holder safely, overwrite its key with the same ttl", stop, _OVERRIDE)
+    measured = f"{named}; after this change, two jobs may run at once"
+    return finding("held-locks", False, measured, _REQUIRED, hint=hint, overridable=True)
 
 
-def check_before_write(session: Session, key: bytes, if_revision: int | None, new_ttl_s: float | None = None) -> None:
-    """Warn before the next write if it would break a lock, with this condition and this ttl.
-
-    The key is read once the write has found a node, so that silent nodes are not waited for twice.
-    """
-
-    def check() -> None:
-        with session.deadline.aside(_time_for_read_s(session)):
-            found = or_error(find_key, session.client, key, "stale")
-        if isinstance(found, Value) and if_revision in {None, found.revision}:
-            check_value(session, key, found, new_ttl_s)
-
-    session.engine.caller.before_next_write = check
-
-
-def check_value(session: Session, key: bytes, found: Value, new_ttl_s: float | None = None) -> None:
-    """Warn if a key that was just `found` is a lock. If its ttl cannot be read, its value alone decides."""
-    holder = holder_in(found.value)
-    if holder is None:
-        return
-    with session.deadline.aside(_time_for_read_s(session)):
-        read = or_error(with_ttl, session, key, found, "stale")
-    if not isinstance(read, CtlError):
-        _, ttl = read
-        if ttl is None:
-            return
-        if new_ttl_s is not None and ttl.ttl_ms is not None and round(new_ttl_s * 1000) >= ttl.ttl_ms:
-            return  # the holder cannot renew the new value, and so has stopped before that value expires
-    warn_of_locks(session, {key: holder})
-
-
-def _time_for_read_s(session: Session) -> float:
-    return min(_READ_WITHIN_S, session.timeout_s / 5) if session.timeout_s else _READ_WITHIN_S
-
-
-def check_prefix(session: Session, prefix: bytes, upto_revision: int) -> None:
-    """Warn of the locks that have a prefix, and at most this revision."""
+def no_held_locks_below(session: Session, prefix: bytes, upto_revision: int) -> Finding:
+    """Return the rule for deleting the keys that have a prefix, and at most this revision."""
     holders: dict[bytes, LockHolder] = {}
     try:
         for page in expiring_pages(session, prefix, timed=False):
@@ -79,6 +49,55 @@ def check_prefix(session: Session, prefix: bytes, upto_revision: int) -> None:
                 if revision <= upto_revision and (holder := holder_in(value)):
                     holders[key] = holder
     except CtlError as error:
-        session.output.warn(f"not all keys could be checked for held locks: {error.message}")
-    session.deadline.restart()
-    warn_of_locks(session, holders)
+        return _unchecked(error)
+    finally:
+        session.deadline.restart()
+    return no_held_locks(holders)
+
+
+def _unchecked(error: CtlError) -> Finding:
+    why = f"not all keys could be checked for held locks: {error.message}"
+    return unknown("held-locks", why, _REQUIRED, hint=Advice("repeat the command", _OVERRIDE), overridable=True)
+
+
+def check_key(session: Session, key: bytes, if_revision: int | None, new_ttl_s: float | None, url: str = "") -> None:
+    """Enforce the rule for a write of one key, with this condition and this ttl. The reads take no time of `--timeout`.
+
+    Args:
+        url: The node that is about to get the write. It refuses that unless it leads, so a stale read there is enough.
+
+    Raises:
+        CtlError: The write is refused, or the key cannot be read and the rule is not overridden.
+    """
+    try:
+        with session.deadline.aside(session.deadline.left_s):
+            holder = _find_holder_at_risk(session, key, if_revision, new_ttl_s, url)
+    except CtlError as error:
+        if "held-locks" not in session.flags.override:
+            raise  # the write would fare no better at this node, so both are tried again
+        found = _unchecked(error)
+    else:
+        found = no_held_locks({} if holder is None else {key: holder})
+    judged = apply_relevant_overrides([found], session.flags.override)
+    enforce(judged, f"change {printable(key.decode('utf-8', 'backslashreplace'))}")
+    warn_of(session, judged)
+
+
+def _find_holder_at_risk(
+    session: Session, key: bytes, if_revision: int | None, new_ttl_s: float | None, url: str
+) -> LockHolder | None:
+    """Return the holder whose lock the write would break."""
+    engine = session.engine
+    new_call = partial(Call, 0.0, once=bool(url), only_at=url, needs_leader=True)
+    found = None
+    with ignoring("key_not_found"):
+        found = engine.kv_get(key, consistency="stale", call=new_call())
+    if found is None or if_revision not in {None, found.revision} or (holder := holder_in(found.value)) is None:
+        return None
+    page = engine.kv_list_with_expiry(key, new_call(), after=None, limit=1, consistency="stale")
+    if not page.expiring or page.rows[0][0] != key:  # a key sorts first among those that begin with it
+        return None
+    ttl_ms = page.expiring[0].ttl_ms
+    if new_ttl_s is not None and ttl_ms is not None and round(new_ttl_s * 1000) >= ttl_ms:
+        return None  # the holder cannot renew the new value, and so has stopped before that value expires
+    return holder

@@ -10,7 +10,7 @@ input may be a pipe, and may be larger than memory. The format is described in d
 
 Files without the tabs, such as the output of `jq`, are read as they are. `kv import` reads lines in any
 order, in UTF-8, and skips empty ones. If a line has both the base64 and the text form of a
-field, the base64 form is used, and a text that contradicts it is reported.
+field, the two must agree.
 The lines of `kv list -o jsonl` are accepted too, and their `revision` is
 ignored. Those that have `"expiring": true` or `ttl_ms` are skipped, and those with `"expiring": null` are counted, because
 their key may have a ttl. Any other field is an error, and so is a key with two different values.
@@ -59,7 +59,7 @@ _UNCONVERTED: Final = f"import the output of {CONSUL} or {ETCD} as it is, so tha
 class _Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):
     """One line of input.
 
-    The base64 fields take precedence and `revision` is ignored, so that the output of `kv list -o jsonl` can
+    A field may come in both forms and `revision` is ignored, so that the output of `kv list -o jsonl` can
     be imported too. That output has each item in `data`, next to the fields of the JSON document.
     """
 
@@ -89,7 +89,6 @@ class Completeness(msgspec.Struct):
         ended: The number of lines that end an export.
         expiring: The number of lines that were skipped, because their key had a ttl.
         unknown_ttl: The number of lines from a listing that could not tell whether their key had a ttl.
-        contradictory: The lines whose text differs from their base64 form, as ranges of line numbers.
         flagged: As in `ForeignExport`.
         gap: As in `ForeignExport`.
     """
@@ -99,7 +98,6 @@ class Completeness(msgspec.Struct):
     ended: int = 0
     expiring: int = 0
     unknown_ttl: int = 0
-    contradictory: list[range] = []
     flagged: int = 0
     gap: str = ""
 
@@ -231,8 +229,7 @@ def _items_of_lines(lines: Iterable[str], place: _Place, seen: Completeness) -> 
         line = _decoded(text, place, number)
         _count_line(seen, text)
         key, value = _key_and_value(line, place, number)
-        if _is_contradictory(line):
-            _add_to_ranges(seen.contradictory, number)
+        _check_forms_agree(line, place, number)
         if line.expiring or line.ttl_ms is not None:
             seen.expiring += 1
             continue
@@ -241,17 +238,12 @@ def _items_of_lines(lines: Iterable[str], place: _Place, seen: Completeness) -> 
         yield key, number, value
 
 
-def _is_contradictory(line: _Line) -> bool:
-    """Return whether a line has a text that `kv list` would not print beside its base64 form."""
+def _check_forms_agree(line: _Line, place: _Place, number: int) -> None:
+    """Refuse a line with a text that `kv list` would not print beside its base64 form."""
     if line.key is not None and line.key_base64 is not None and line.key != line.key_base64.decode("utf-8", "replace"):
-        return True
-    return line.value is not None and line.value_base64 is not None and line.value.encode() != line.value_base64
-
-
-def _add_to_ranges(ranges: list[range], number: int) -> None:
-    is_adjacent = bool(ranges) and ranges[-1].stop == number
-    start = ranges.pop().start if is_adjacent else number
-    ranges.append(range(start, number + 1))
+        raise _wrong(place, number, "key and key_base64 differ", "to import an edited key, remove its key_base64")
+    if line.value is not None and line.value_base64 is not None and line.value.encode() != line.value_base64:
+        raise _wrong(place, number, "value and value_base64 differ", "to import an edited value, remove its value_base64")
 
 
 def _check_repeated_key(database: sqlite3.Connection, key: bytes, value: bytes, place: _Place, number: int) -> None:

@@ -9,7 +9,6 @@ from typing import Annotated, Final
 from raftctl.actions.backups.backup_file import BackupFile, opened
 from raftctl.actions.backups.backup_history import history_of
 from raftctl.actions.backups.restore_plan import Fate, Planner, Request, RestorePlan
-from raftctl.actions.keys import held_locks
 from raftctl.actions.keys.key_changes import Changes, KeyWriter
 from raftctl.actions.perform import approve
 from raftctl.advice import Labelled
@@ -57,7 +56,6 @@ def restore_keys(
     )
     with closing(Changes()) as changes:
         plan = _plan(session, file, request, changes)
-        held_locks.warn_of_locks(session, plan.with_ttl.holders)
         if approve(session, plan):
             _carry_out(session, plan)
 

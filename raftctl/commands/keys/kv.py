@@ -20,6 +20,7 @@ from raftctl.actions.keys.key_requests import count_keys, new_call, pages, read_
 from raftctl.actions.keys.key_usage import read_usage
 from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
+from raftctl.cluster.lock_holder import holder_in
 from raftctl.cluster.models import KeyPage, Value, WriteReply
 from raftctl.commands.options import ConsistencyOption, KeyArgument, argument, option
 from raftctl.config.durations import parse_duration
@@ -73,7 +74,7 @@ def put(
             )
             return
         if not if_absent:
-            held_locks.check_before_write(session, typed_bytes(key), if_revision, ttl_s)
+            _guard_held_lock(session, key, if_revision, ttl_s)
         send = partial(session.engine.kv_put, typed_bytes(key), data, revision=if_revision, create=if_absent, ttl_s=ttl_s)
         _write(session, key, "written", send, ttl_s)
 
@@ -106,10 +107,8 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
         _check_write(session, key, if_revision)
         session.output.show("plan", {"key": key, "changed": True}, [f"would delete {printable(key)}"], names=[key])
     else:
-        if found is None:
-            held_locks.check_before_write(session, typed_bytes(key), if_revision)
-        else:
-            held_locks.check_value(session, typed_bytes(key), found)
+        if found is None or holder_in(found.value) is not None:
+            _guard_held_lock(session, key, if_revision)
         _write(session, key, "deleted", partial(session.engine.kv_delete, typed_bytes(key), revision=if_revision))
 
 
@@ -338,7 +337,12 @@ def _check_write(
         state = "does not exist" if found is None else f"is at revision {revision}"
         raise CtlError("precondition_failed", f"the key {printable(key)} {state}", unchanged=True)
     if found is not None:
-        held_locks.check_value(session, typed_bytes(key), found, ttl_s)
+        held_locks.check_key(session, typed_bytes(key), if_revision, ttl_s)
+
+
+def _guard_held_lock(session: Session, key: str, if_revision: int | None, ttl_s: float | None = None) -> None:
+    """Check the key once the write has found a node, so that silent nodes are not waited for twice."""
+    session.engine.caller.before_write = partial(held_locks.check_key, session, typed_bytes(key), if_revision, ttl_s)
 
 
 def _value(value: str | None, file: Path | None) -> bytes:

@@ -107,9 +107,10 @@ def _delete_prefix(session: Session, prefix: str) -> None:
         listing = _list_deletions(session, prefix, observed, changes)
         if prefix and not listing.to_delete.count and not listing.reserved.count:
             session.output.note(f"no key begins with {printable(prefix)}; a prefix is compared as it is, without wildcards")
+        locks = held_locks.no_held_locks({})
         if listing.to_delete.count:
-            held_locks.check_prefix(session, typed_bytes(prefix), listing.seen_upto)
-        if not approve(session, _deletion_plan(cluster, prefix, listing)):
+            locks = held_locks.no_held_locks_below(session, typed_bytes(prefix), listing.seen_upto)
+        if not approve(session, _deletion_plan(cluster, prefix, listing, locks)):
             return
         writer = _writer(session, prefix)
         if listing.to_delete.count:
@@ -118,7 +119,7 @@ def _delete_prefix(session: Session, prefix: str) -> None:
         _report_deletion(session, writer, listing)
 
 
-def _deletion_plan(cluster: str, prefix: str, listing: _Listing) -> Plan:
+def _deletion_plan(cluster: str, prefix: str, listing: _Listing, locks: Finding) -> Plan:
     to_delete = listing.to_delete
     measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
     return Plan(
@@ -128,7 +129,7 @@ def _deletion_plan(cluster: str, prefix: str, listing: _Listing) -> Plan:
         tier=Effect(deleted=to_delete.count).tier,
         has_work=to_delete.count > 0,
         has_lasting_rules=True,
-        findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True)],
+        findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True), locks],
         steps=_lines({"deleted": to_delete, _LEFT_OUT: listing.reserved}),
         details={"prefix": prefix, "deleted": to_delete.count, "keys": to_delete.names},
     )
@@ -275,11 +276,13 @@ def import_keys(
     Without --missing, a key with a ttl becomes permanent, even if it already has the value.
 
     The output of kv list -o jsonl, consul kv export and etcdctl get -w json is accepted too. If a line
-    has both value and value_base64, the latter is written, with a warning if the two differ.
+    has both value and value_base64, the two must agree.
     """
     with opened(file) as (stream, name), closing(Changes()) as changes:
         rows, completeness = _read_valid_file(stream, name)
-        _warn_of_ignored_data(session, name, completeness)
+        if completeness.flagged:
+            flags = f"Consul's flags of {counted(completeness.flagged, 'key')} are not imported"
+            session.output.warn(flags, always=session.output.stderr_takes_text)
         session.deadline.restart()
         cluster = _await_cluster(session)
         session.engine.stay_with_cluster()
@@ -299,7 +302,7 @@ def import_keys(
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=replaces_most_keys).tier,
             has_work=changes.count > 0,
             has_lasting_rules=True,
-            findings=[_whole_export(completeness), _ttl_known(completeness)],
+            findings=[_whole_export(completeness), _ttl_known(completeness), held_locks.no_held_locks(with_ttl.holders)],
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *with_ttl.lines, *remarks],
             details={
                 "written": changes.count,
@@ -310,7 +313,6 @@ def import_keys(
                 **with_ttl.json_fields,
             },
         )
-        held_locks.warn_of_locks(session, with_ttl.holders)
         if approve(session, plan):
             writer = _writer(session)
             writer.on_raced = with_ttl.withdraw
@@ -341,21 +343,6 @@ def _read_valid_file(stream: BinaryIO, name: str) -> tuple[Iterator[tuple[bytes,
     rows = read_sorted(stream, name, completeness)
     first_row_if_any = list(islice(rows, 1))  # `read_sorted` checks and counts all lines before it yields a row
     return chain(first_row_if_any, rows), completeness
-
-
-def _warn_of_ignored_data(session: Session, name: str, completeness: Completeness) -> None:
-    """Warn of what the file says, but the import will not write."""
-    always = session.output.stderr_takes_text
-    if ranges := completeness.contradictory:
-        noun = "line" if sum(map(len, ranges)) == 1 else "lines"
-        numbers = ", ".join(str(one[0]) if len(one) == 1 else f"{one[0]} to {one[-1]}" for one in ranges)
-        session.output.warn(
-            f"{name}, {noun} {numbers}: the text is ignored, and differs from the base64 form",
-            "to import an edited text, remove its value_base64 or key_base64",
-            always=always,
-        )
-    if completeness.flagged:
-        session.output.warn(f"Consul's flags of {counted(completeness.flagged, 'key')} are not imported", always=always)
 
 
 class _Comparison(NamedTuple):

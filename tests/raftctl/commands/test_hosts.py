@@ -6,7 +6,6 @@ import socket
 import threading
 from contextlib import suppress
 
-import httpx
 import pytest
 import respx
 
@@ -15,7 +14,7 @@ from tests.raftctl.fake_cluster import RespxCluster, problem, url
 
 CLUSTER = RespxCluster
 CONFIRMED = "--yes --confirm demo"
-NODE = httpx.Response(401, json={"code": "unauthorized"})
+NODE = problem(401, "unauthorized")
 
 
 def endpoints(name="demo"):

@@ -13,6 +13,7 @@ import pytest
 
 from raftctl.runbook.journal import read_runs
 from tests.raftctl.broken_stream import Broken
+from tests.raftctl.fake_cluster import problem
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
 pytestmark = pytest.mark.slow
@@ -62,7 +63,7 @@ def test_a_run_whose_reader_left_is_undone_when_it_is_interrupted(cluster, raftc
 
 
 def test_a_run_that_fails_unseen_ends_with_its_own_code(cluster, raftctl, monkeypatch):
-    cluster.answers("/v1/node/wipe", httpx.Response(500, json={"code": "internal", "title": "x", "detail": "x"}))
+    cluster.answers("/v1/node/wipe", problem(500, "internal"))
     monkeypatch.setattr(sys, "stderr", Broken(errno.EPIPE))
     raftctl(LINE, code=8)
     assert WELL == cluster.state_of(3)

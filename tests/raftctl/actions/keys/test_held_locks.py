@@ -1,4 +1,4 @@
-"""Every command that breaks a held lock names its holder, and works as it does on any other key."""
+"""Every command that would break a held lock is refused, unless the rule is overridden."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from raft_engine.common.ttl_keys import TtlRecord, encode_record, record_key
 from raftctl.actions.keys import key_requests
 from raftctl.cluster.lock_holder import LockHolder
-from tests.messages import mentions
+from tests.messages import advised, mentions
 from tests.raftctl.backups import backup_of
 from tests.raftctl.fake_cluster import problem, timeout_of
 
@@ -39,30 +39,38 @@ def lock(cluster, tmp_path, monkeypatch):
     (tmp_path / "other").write_bytes(backup_of({b"jobs/a": b"v"}))
 
 
-def warns(text):
-    return mentions(" ".join(text.split()), "jobs/mail", "ann@web1", "pid 42", "two jobs")
+def names_holder(text):
+    return mentions(" ".join(text.split()), "jobs/mail", "ann@web1", "pid 42")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("line", BREAKING)
-def test_the_holder_is_named_even_with_quiet(cluster, raftctl, line):
-    assert warns(raftctl(f"{line} --quiet", code=0).err)
+def test_the_command_is_refused_with_the_safe_way(cluster, raftctl, line):
+    error = raftctl(f"{line} -o json", code=5).error
+    assert (error["rule_ids"], names_holder(error["message"])) == (["held-locks"], True)
+    assert advised(error) == ["raftctl kv put jobs/mail stopped --ttl TTL"]
+    assert cluster.mutations == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", BREAKING)
+def test_a_dry_run_is_refused_too(raftctl, line):
+    assert names_holder(raftctl(f"{line} --dry-run", code=5).err)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", BREAKING)
+def test_an_override_breaks_the_lock_and_names_its_holder(cluster, raftctl, line):
+    assert names_holder(raftctl(f"{line} --override held-locks", code=0).err)
     assert cluster.keys.get(KEY) != HELD
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("override", ["", "--override held-locks"])
 @pytest.mark.parametrize("line", BREAKING)
-def test_a_dry_run_has_the_warning_in_its_document(cluster, raftctl, line):
-    ran = raftctl(f"{line} --dry-run -o json")
-    assert warns(" ".join(ran.document["warnings"]))
-    assert (ran.err, cluster.keys[KEY]) == ("", HELD)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("line", BREAKING)
-def test_a_permanent_copy_of_a_lock_is_not_held(cluster, raftctl, line):
+def test_a_permanent_copy_of_a_lock_is_not_held(cluster, raftctl, line, override):
     del cluster.keys[record_key(KEY)]
-    assert "two jobs" not in raftctl(f"{line} -o json").out
+    assert "held-locks" not in raftctl(f"{line} {override}", code=0).err
 
 
 @pytest.mark.parametrize(
@@ -80,20 +88,15 @@ def test_a_safe_command_draws_no_warning(raftctl, line, code):
     assert "warning" not in raftctl(line, code=code).err
 
 
-def test_the_holder_is_named_during_an_election(cluster, raftctl, monkeypatch):
-    answer = cluster._key_value
-
-    def without_leader(request):
-        return problem(503, "no_leader") if request.url.params.get("consistency") == "linearizable" else answer(request)
-
-    monkeypatch.setattr(cluster, "_key_value", without_leader)
-    assert warns(raftctl("kv put jobs/mail v").err)
+def test_a_check_that_fails_is_repeated_with_the_write(cluster, raftctl):
+    cluster.answers("/v1/kv/jobs/mail", httpx.ReadError("reset"), problem(503, "overloaded"), method="GET")
+    assert names_holder(raftctl("kv put jobs/mail v", code=5).err)
 
 
 @pytest.mark.parametrize("timeout", ["0", "1s"])
 @pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.parametrize("line", ["kv put jobs/mail v", "kv delete --prefix jobs/ --yes --confirm demo"])
-def test_a_check_that_fails_does_not_fail_the_write(cluster, raftctl, clock, monkeypatch, line, hangs, timeout):
+def test_only_an_override_writes_without_the_check(cluster, raftctl, clock, monkeypatch, line, hangs, timeout):
     answer = cluster._key_value
 
     def fail_check(request):
@@ -105,28 +108,30 @@ def test_a_check_that_fails_does_not_fail_the_write(cluster, raftctl, clock, mon
         return problem(403, "forbidden")
 
     monkeypatch.setattr(cluster, "_key_value", fail_check)
-    raftctl(f"{line} --timeout {timeout}", code=0)
+    assert raftctl(f"{line} --timeout {timeout}", code=None).code in {4, 5, 12}
+    assert cluster.mutations == []
+    raftctl(f"{line} --timeout {timeout} --override held-locks", code=0)
     assert cluster.keys.get(KEY) != HELD
 
 
-@pytest.mark.parametrize("read_s", [0.15, 60])
 @pytest.mark.parametrize("line", ["kv put jobs/mail v", "kv delete jobs/mail --if-revision 5"])
-def test_the_write_keeps_all_its_time(cluster, raftctl, clock, line, read_s):
+def test_the_write_keeps_all_its_time(cluster, raftctl, clock, line):
     def delay(request):
         if request.url.path.startswith("/v1/kv"):
-            needed_s = read_s if request.method == "GET" else 0.95
+            needed_s = 0.4 if request.method == "GET" else 0.95
             clock.sleep(min(needed_s, timeout_of(request)))
             if needed_s > timeout_of(request):
                 raise httpx.ReadTimeout("slow")
 
     cluster.hooks.append(delay)
-    assert warns(raftctl(f"{line} --timeout 1s", code=0).err) == (read_s < 1)
+    del cluster.keys[record_key(KEY)]
+    raftctl(f"{line} --timeout 1s", code=0)
 
 
 def test_a_prefix_deletion_reads_no_permanent_value(cluster, raftctl):
     urls = []
     cluster.hooks.append(lambda request: urls.append(request.url))
-    assert warns(raftctl("kv delete --prefix jobs/ --yes --confirm demo").err)
+    assert names_holder(raftctl("kv delete --prefix jobs/ --yes --confirm demo", code=5).err)
     lists = {(one.params["prefix"], one.params.get("expiry")) for one in urls if one.params.get("packed") == "rows"}
     assert lists - {("raftctl/ttl/", None)} == {("jobs/", "only")}
     assert "/v1/kv/jobs/a" not in {one.path for one in urls}

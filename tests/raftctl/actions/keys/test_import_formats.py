@@ -49,17 +49,18 @@ def run_import(cluster, raftctl, tmp_path):
     return run
 
 
-@pytest.mark.parametrize("options", ["", "--quiet", "-o name", "-o json"])
-def test_edited_lines_are_named_and_base64_wins(cluster, run_import, options):
-    lines = [
+@pytest.mark.parametrize(
+    "edited",
+    [
         {"key": "a", "value": "edited", "value_base64": "eA=="},
-        {"key": "b", "value": "x", "value_base64": "eA=="},
         {"key": "c", "value": "", "value_base64": "/w=="},
         {"key": "edited", "key_base64": "/w==", "value": "x"},
-    ]
-    ran = run_import("\n".join(map(json.dumps, lines)), options)
-    assert "lines 1, 3 to 4:" in (ran.document["warnings"][0] if "json" in options else ran.err)
-    assert values(cluster) == {b"a": b"x", b"b": b"x", b"c": b"\xff", b"\xff": b"x"}
+    ],
+)
+def test_a_line_whose_forms_differ_is_refused_before_any_write(cluster, run_import, edited):
+    lines = [{"key": "b", "value": "x", "value_base64": "eA=="}, edited]
+    assert "line 2:" in run_import("\n".join(map(json.dumps, lines)), code=2).err
+    assert values(cluster) == {}
 
 
 def test_an_unedited_listing_gets_no_warning(cluster, raftctl, run_import):
