@@ -78,11 +78,16 @@ class SharedQueue(Recipe[Owner_co]):
         """Append an item.
 
         Args:
-            item: Any value of `Shared`.
+            item: Any value of `Shared` except None, with which `take` reports an empty queue.
 
         Returns:
             The new number of items.
+
+        Raises:
+            ValueError: The item is None.
         """
+        if item is None and not self._shared.raft_is_inside:  # a command must replay as it did when it was written
+            raise ValueError("a queue cannot hold None, with which take reports an empty queue; use another marker")
         return self._shared.queue_put(self.name, item)
 
     @styled
@@ -93,8 +98,7 @@ class SharedQueue(Recipe[Owner_co]):
             wait_s: How long to wait for an item. None waits without a limit.
 
         Returns:
-            The item, or None if the queue is empty. An item that is None looks like an empty queue, so a
-                waiting call removes it and goes on waiting. Use `claim` for such items.
+            The item, or None if the queue is empty.
 
         Raises:
             ForwardToLeader: The cluster does not answer, so the queue may not be empty.

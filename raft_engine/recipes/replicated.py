@@ -81,12 +81,12 @@ from raft_engine.recipes.versions.announcing import (
     Report,
 )
 from raft_engine.recipes.versions.first_values import Announcement, Deployment, record
-from raft_engine.recipes.versions.removing import needed_from_others
+from raft_engine.recipes.versions.removing import filled_attributes, needed_from_others, why_data_is_lost
 from raft_engine.recipes.versions.replaying import Replay
 from raft_engine.recipes.versions.set_aside import hidden_from_queries, set_aside
-from raft_engine.recipes.versions.starting import check_version
+from raft_engine.recipes.versions.starting import check_start
 from raft_engine.service.state_machine import ServedMachine
-from raft_engine.types.deploys import SetAside
+from raft_engine.types.deploys import Needs, SetAside
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.reply import Reply
@@ -143,6 +143,7 @@ class Replicated(ServedMachine):
         raft_local: The names of attributes that belong to this process and are left out of
             snapshots. A node that catches up from a snapshot skips commands and keeps these
             attributes, so no command can be relied on to update them.
+        raft_retired: The names of attributes that an earlier version had, and whose data this version drops.
 
     Raises:
         TypeError: An attribute or a command has a reserved name, or an attribute has a type that
@@ -151,6 +152,7 @@ class Replicated(ServedMachine):
 
     now_ms: int
     raft_local: ClassVar[tuple[str, ...]] = ()
+    raft_retired: ClassVar[tuple[str, ...]] = ()
     snapshot_in_thread = True  # encoding a large state takes too long for an event loop
     _raft_commands: ClassVar[dict[str, Command[..., Any]]] = {}
     _raft_queries: ClassVar[dict[str, Query[..., Any]]] = {}
@@ -342,6 +344,8 @@ class Replicated(ServedMachine):
 
         The function sees the initial values of the attributes that are set aside among `members`.
         """
+        if self.raft_state.has_other_programs and (reason := why_data_is_lost(self.raft_state, members)):
+            raise ConfigError(reason)  # the node is about to stop for this reason, and must give no answer meanwhile
         hidden_attributes = hidden_from_queries(self.raft_state, members)
         tracker = self.raft_state.tracker
         defaultdicts = defaultdicts_of(self, tracker.used, tracker.nested)
@@ -412,11 +416,15 @@ class Replicated(ServedMachine):
     def _raft_set_aside(self, members: Collection[int]) -> SetAside | None:
         return set_aside(self.raft_state, members)
 
-    def _raft_readers_of_attributes(self, members: Collection[int]) -> dict[str, list[str]]:
-        return needed_from_others(self.raft_state, members)
+    def _raft_needs(self, members: Collection[int]) -> Needs:
+        state = self.raft_state
+        return Needs(readers=needed_from_others(state, members), filled=filled_attributes(state, members))
 
     async def _raft_check_removal(self, raft: Any) -> None:
-        await check_version(self.raft_state, raft)
+        await check_start(self.raft_state, raft)
+
+    def _raft_check_call(self, name: str, arguments: dict[str, Any]) -> None:
+        """Raise `Rejected` if this class cannot carry out a built-in call. The call has not been written yet."""
 
     def raft_is_upgrading(self) -> bool:
         state_version = self.raft_versions.get(CLUSTER)

@@ -24,6 +24,7 @@ from typing import Any, Final, Literal, NamedTuple, Self
 
 import msgspec
 
+from raft_engine.errors import Rejected
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.calling.waiting import Watch
 from raft_engine.recipes.definition.calls import renewal
@@ -148,6 +149,14 @@ Locks = dict[str, LockState]
 Values = dict[str, Any]
 Items = set[Item]
 Kind = Literal["counters", "dicts", "sets", "queues"]
+_USED_BY_RECIPE: Final = {
+    "counter": {"counters"},
+    "dict": {"dicts"},
+    "set": {"sets"},
+    "queue": {"queues", "dicts"},  # see `CLAIMS`
+    "lock": {"locks"},
+}
+"""The attributes of each recipe. Its commands and queries begin with its name."""
 
 
 class SharedState(Replicated):
@@ -168,6 +177,16 @@ class SharedState(Replicated):
         return Watch(
             self.raft_client, Request(self.raft_codec, SharedState._queue_next, {"name": name, "with_claims": with_claims})
         )
+
+    def _raft_check_call(self, name: str, arguments: dict[str, Any]) -> None:
+        """Refuse the call of a recipe whose attribute holds the data of a subclass."""
+        if not (self._raft_commands.get(name) or self._raft_queries[name]).is_built_in:
+            return
+        recipe = arguments["kind"].removesuffix("s") if name == "_delete_name" else name.lstrip("_").partition("_")[0]
+        if taken := self.raft_state.taken_names.intersection(_USED_BY_RECIPE.get(recipe, ())):
+            raise Rejected(
+                f"{type(self).__name__} uses the attribute {min(taken)} for its own data, so it cannot have a shared {recipe}"
+            )
 
     def raft_leases(self) -> Iterator[Lease]:
         """Yield the leases of the locks' holders, of the places in their queues, and of the claims."""

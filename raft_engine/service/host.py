@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
+import msgspec
+
 from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError, Rejected
@@ -160,9 +162,8 @@ class ApplicationHost(Host):
         if (machine := self._running_class()) is None:
             return None
         members = outline_of(self.handle).membership.membership.nodes
-        find_readers = InThread(lambda _: machine._raft_readers_of_attributes(members))  # noqa: SLF001 (a subclass may have any public name)
-        readers = await self.handle.look(find_readers)
-        return Needs(self.program, readers)
+        needs = await self.handle.look(InThread(lambda _: machine._raft_needs(members)))  # noqa: SLF001 (a subclass may have any public name)
+        return msgspec.structs.replace(needs, program=self.program)
 
     def set_aside(self) -> SetAside | None:
         if (machine := self._running_class()) is None:

@@ -34,7 +34,7 @@ from raft_engine.service.no_space import no_space_errors, raise_if_no_space
 from raft_engine.storage.directory.data_dir import KEYS_FILE
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.interface import DurableStateMachine, NeedsThread, StateMachine, SuppliesDigest
-from raft_engine.types.deploys import SetAside
+from raft_engine.types.deploys import Needs, SetAside
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.reply import Reply
@@ -543,8 +543,8 @@ class ServedMachine:
         """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
 
     @abstractmethod
-    def _raft_readers_of_attributes(self, members: Collection[int]) -> dict[str, list[str]]:
-        """Return the commands that read each attribute (`Needs.readers`). Call this while no entry is applied."""
+    def _raft_needs(self, members: Collection[int]) -> Needs:
+        """Return what this member tells a node that starts with another version. Call this while no entry is applied."""
 
     @abstractmethod
     async def _raft_check_removal(self, raft: Any) -> None:

@@ -34,10 +34,12 @@ class Needs(msgspec.Struct, frozen=True):
     Attributes:
         program: The name of the member's state machine, as in a `DigestAnswer`.
         readers: For each attribute that has changed, the commands that read it.
+        filled: The attributes that no longer have their initial values. A member of 0.9.0 reports none.
     """
 
     program: str = ""
     readers: dict[str, list[str]] = {}
+    filled: list[str] = []
 
     @property
     def interface_id(self) -> str:

@@ -435,11 +435,8 @@ def test_an_undeclared_attribute_of_the_process_is_left_out_with_a_warning(value
     assert mentions(caplog.text, "App._helper", "snapshots")
 
 
-@pytest.mark.parametrize(
-    "members",
-    [{"__annotations__": {"locks": dict[str, str]}}, {"queues": {}}, {"lock_release": command(lambda self, seat: 0)}],
-)
-def test_reusing_a_name_of_shared_causes_a_warning(members):
+def test_an_override_that_its_recipe_cannot_call_causes_a_warning():
+    members = {"lock_release": command(lambda self, seat: 0)}
     with pytest.warns(UserWarning, match="Shared needs"):
         type("App", (Shared,), members)
     type("App", (Replicated,), members)

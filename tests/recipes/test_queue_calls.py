@@ -49,13 +49,6 @@ def test_a_command_takes_items_until_the_queue_is_empty(shared, jobs):
     assert ["a", None] == [shared.take_job(0), shared.take_job(0)]
 
 
-def test_a_waiting_take_passes_over_none(shared):
-    jobs = shared.queue("jobs")
-    jobs.put(None)
-    jobs.put("a")
-    assert ("a", 0) == (jobs.take(wait_s=1), jobs.size())
-
-
 def test_a_wait_outlasts_a_long_poll_that_ends_without_an_item(shared, monkeypatch):
     jobs, long_poll = shared.queue("jobs"), waiting.Watch.next
 

@@ -58,7 +58,7 @@ async def test_a_claim_ends_once(shared, services):
 
 async def test_an_expired_or_released_item_is_claimed_again(shared):
     jobs = shared.queue("jobs")
-    await jobs.put(None)
+    await shared.queue_put("jobs", None)  # as a client of 0.9.0 may
     first = await jobs.claim(ttl_s=0.05)
     second = await jobs.claim(ttl_s=600, wait_s=None)
     assert not await jobs.ack(first.token)

@@ -154,7 +154,7 @@ def test_both_deploys_that_retire_a_flag_pass_the_check():
 
 @pytest.mark.slow
 async def test_a_refused_version_leaves_the_data_alone_and_a_whole_restart_is_not_refused(started):
-    old, new = version(*FEE), version()
+    old, new = version(*FEE), version(("#attribute", 'raft_retired = ("has_fee",)'))
     services = await announced(started, old.Served)
     await services.rafts[1].state_machine.enable_has_fee()
     await services.stop(1)
@@ -185,7 +185,7 @@ async def test_a_node_that_learns_of_the_flag_while_it_catches_up_stops_before_i
 @pytest.mark.slow
 @pytest.mark.parametrize("returns", [False, True])
 async def test_a_stricter_verdict_lets_a_node_restart_with_the_version_that_it_runs(started, monkeypatch, returns):
-    old, new = version(*RECEIPTS), version(("#methods", REFUND))
+    old, new = version(*RECEIPTS), version(("#methods", REFUND), ("#attribute", 'raft_retired = ("receipts",)'))
     services = await announced(started, old.Served)
     await services.rafts[1].state_machine.book(old.Booking(seat="1A"))
 

@@ -60,6 +60,10 @@ class Sites(Stock):
         return sum(self.by_site.values()) if self.has_sites else self.stock
 
 
+class StockAgain(Stock):
+    raft_retired = ("by_site", "has_sites")
+
+
 class SitesForGood(Stock):
     """The first deploy that retires the flag."""
 
@@ -357,7 +361,7 @@ async def test_a_node_is_refused_beside_members_that_have_retired_its_flag_but_a
 async def test_a_deploy_after_a_rollback_warns_of_a_flag_that_returns(started, caplog):
     services = await started(1, machine=Sites)
     await services.rafts[1].state_machine.use_sites()
-    for cls in (Stock, Sites):
+    for cls in (StockAgain, Sites):
         assert "the earlier value" not in caplog.text
         await services.stop()
         await services.start(state_machine=cls)
@@ -385,7 +389,7 @@ async def test_a_rolled_back_node_purges_only_its_first_entry(started):
     services = await started(1, machine=Sites)
     await services.rafts[1].state_machine.use_sites()
     await services.stop()
-    await services.start(state_machine=Stock)
+    await services.start(state_machine=StockAgain)
     await until(lambda: services.rafts[1].metrics().purged.index)
     assert 1 == services.rafts[1].metrics().purged.index
 

@@ -193,8 +193,7 @@ def test_the_interface_is_that_of_0_4():
 @pytest.mark.parametrize("name", ["counters", "dicts", "sets", "queues", "locks"])
 @pytest.mark.parametrize("value", [5, ["a"], {"a": 1}])
 def test_a_class_may_keep_its_own_data_under_a_name_of_shared(name, value):
-    with pytest.warns(UserWarning, match="Shared needs"):
-        app = in_memory(type("Own", (Shared,), {"__annotations__": {name: type(value)}, name: value}))
+    app = in_memory(type("Own", (Shared,), {"__annotations__": {name: type(value)}, name: value}))
     assert [] == [*app.raft_leases()]
     app.raft_time_noted()
     assert value == getattr(app, name)

@@ -90,7 +90,7 @@ def behind_a_flag(flag, effect):
 
 FEE = behind_a_flag("has_fee", "self.charged.append(5)")
 FEE_FOR_GOOD = [("if self.has_fee: ", "")]
-NO_FEE_FLAG = [("has_fee: bool", ""), ("self.has_fee = True", "pass")]
+NO_FEE_FLAG = [("has_fee: bool", 'raft_retired = ("has_fee",)'), ("self.has_fee = True", "pass")]
 """With the two lists before it, the three deploys in the life of a flag."""
 USES = {
     "a new parameter": [("return True", "self.charged += [tip] if tip else []\n        return True")],

@@ -22,6 +22,7 @@ RESERVED: Final = frozenset(
 )
 ENGINES_NUMBERS: Final = {"index": "the index of the current entry", "now_ms": "the time of the current command"}
 """The attributes that the engine sets before each command, and what each holds."""
+DECLARATIONS: Final = frozenset({"raft_local", "raft_retired"})
 LOCAL_HINT: Final = "if the attribute belongs to this process alone, name it in raft_local"
 
 
@@ -37,7 +38,8 @@ def check_definition(cls: type, base: type) -> None:
     _check_engines_numbers(cls, annotations, methods)
     if "index" in annotations:
         warnings.warn(f"{cls.__name__}.index is set to {ENGINES_NUMBERS['index']} before each command", stacklevel=3)
-    _check_recipes_names(cls, {*annotations, *vars(cls)})
+    _check_overrides(cls)
+    _check_retired(cls)
 
     # A class may define `check`, but only as the hook that the engine calls with the data of a write.
     own_check = vars(cls).get("check")
@@ -47,9 +49,9 @@ def check_definition(cls: type, base: type) -> None:
 
 
 def _check_reserved_names(cls: type, base: type, names: tuple[str, ...]) -> None:
-    """Refuse the names in `RESERVED`, and those of `base` that begin with `raft_`. Only `raft_local` may be set."""
+    """Refuse the names in `RESERVED`, and those of `base` that begin with `raft_`. Only the `DECLARATIONS` may be set."""
     for name in names:
-        hides_member_of_base = name.startswith("raft_") and name != "raft_local" and hasattr(base, name)
+        hides_member_of_base = name.startswith("raft_") and name not in DECLARATIONS and hasattr(base, name)
         if name in RESERVED or hides_member_of_base:
             raise TypeError(f"{cls.__name__}.{name}: Replicated needs this name; choose another one")
 
@@ -62,23 +64,35 @@ def _check_engines_numbers(cls: type, annotations: dict[str, Any], methods: set[
             raise TypeError(f"{cls.__name__}.{name}: Replicated sets this to {meaning}; choose another name")
 
 
-def _check_recipes_names(cls: type, names: set[str]) -> None:
-    """Warn if the class reuses the name of an attribute or a command of `Shared`."""
-    for base in cls.__mro__[1:]:
-        if not base.__module__.startswith("raft_engine.recipes."):
-            continue
-        taken = _names_taken_from(base, cls, names)
-        if taken:
-            problem = "Shared needs this name, so its recipe may fail or change your data; choose another one"
-            warnings.warn(f"{cls.__name__}.{min(taken)}: {problem}", stacklevel=4)
+def _check_retired(cls: Any) -> None:
+    if isinstance(cls.raft_retired, str):
+        raise TypeError(
+            f"{cls.__name__}.raft_retired must be a tuple of names; write raft_retired = {(cls.raft_retired,)!r}"
+        )
 
 
-def _names_taken_from(recipe: type, cls: type, names: set[str]) -> set[str]:
-    """Return those `names` of `cls` that are attributes of a recipe, or that override its methods with fewer parameters."""
-    recipe_attributes = inspect.get_annotations(recipe).keys() - {"raft_local", *ENGINES_NUMBERS}
-    overridden = names & vars(recipe).keys()
-    invalid_overrides = {name for name in overridden if _is_invalid_override(vars(cls).get(name), vars(recipe)[name])}
-    return (names & recipe_attributes) | invalid_overrides
+def _check_overrides(cls: type) -> None:
+    """Warn if the class replaces a command or query of `Shared` by one with fewer parameters, which its recipe cannot call."""
+    for recipe in filter(_is_recipe, cls.__mro__[1:]):
+        for name, inherited in vars(recipe).items():
+            if _is_invalid_override(vars(cls).get(name), inherited):
+                warnings.warn(f"{cls.__name__}.{name}: Shared needs this name, so its recipe may fail", stacklevel=4)
+
+
+def taken_from_recipes(cls: type) -> set[str]:
+    """Return the attributes of `Shared` that a subclass has defined again."""
+    of_recipes: set[str] = set()
+    of_application: set[str] = set()
+    for base in cls.__mro__:
+        if _is_recipe(base):
+            of_recipes.update(inspect.get_annotations(base))
+        else:
+            of_application.update(inspect.get_annotations(base), vars(base))
+    return {name for name in of_recipes & of_application if name not in ENGINES_NUMBERS and "raft_" not in name}
+
+
+def _is_recipe(cls: type) -> bool:
+    return cls.__module__.startswith("raft_engine.recipes.")
 
 
 def _is_invalid_override(own: object, inherited: object) -> bool:
@@ -96,7 +110,7 @@ def declared(cls: Any) -> dict[str, Any]:
     """
     annotations = {}
     for name, annotation in get_type_hints(cls).items():
-        if name[0] == "_" or name in cls.raft_local or _is_marked(annotation, ClassVar):
+        if name[0] == "_" or name in cls.raft_local or name == "raft_retired" or _is_marked(annotation, ClassVar):
             continue
         annotations[name] = _without_final(annotation)
         for mentioned in classes_in(annotations[name]):

@@ -110,6 +110,8 @@ class State:
             machine.versions = self.versions
         for name, annotation in self.types.items():
             setattr(machine, name, attributes.first_value(type(machine), name, annotation))
+        self.taken_names = attributes.taken_from_recipes(type(machine))
+        """The attributes of `Shared` that a subclass uses for its own data."""
         self.sets = [name for name, annotation in self.types.items() if _may_be_set(annotation)]
         self.foreign: dict[str, tuple[str, Any]] = {}
         """Annotation and value of the attributes that only other versions of the class have."""

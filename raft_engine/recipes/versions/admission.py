@@ -154,6 +154,8 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
 
     if own_problem := neutral.problem(own_program, is_command=is_command):
         raise _error_for_own_problem(own_problem, neutral, own_program, programs, is_command=is_command)
+    if state.taken_names:
+        state.machine._raft_check_call(call.name, neutral.arguments)  # noqa: SLF001 (a subclass may have any public name)
     if not is_command:
         return
 

@@ -186,7 +186,7 @@ async def _check_may_announce(state: State, raft: ServiceRaft) -> None:
     Raises:
         Refused: Some member is silent, and it is the leader or no leader is known.
     """
-    silent = await check_version(state, raft, warns=True)
+    silent = await check_version(state, raft, has_caught_up=True)
     if not silent:
         return
     leader = raft.current_leader

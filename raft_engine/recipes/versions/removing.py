@@ -1,4 +1,9 @@
-"""Refuses a version of a class that lacks an attribute which the other members' commands still read.
+"""Refuses a version of a class that lacks an attribute with data, or one which the other members' commands still read.
+
+**Data.** A renamed attribute, or another class on the same directory, would hide acknowledged data on every member.
+So a version may lack an attribute with data only if it declares that, in `raft_retired` or through `prepare_deploy`.
+The node judges this from its own state, so a single node and a cluster that restarts as a whole are refused too.
+The rest of this text is about attributes whose removal is declared.
 
 **Problem.** While any member's class lacks an attribute, the other members *set it aside*: their commands
 see its initial value. Suppose that `use_new_prices` began as False and has been set to True, and that node 3
@@ -12,14 +17,14 @@ may have the same program, so the log cannot tell them apart.
 
 **Design.** Before a node serves or announces such a version, it asks the other members what they need (starting.py).
 Only a member that still runs with the attribute can object. So a single node, or a cluster that is
-restarted as a whole, is never refused. To allow a rollback, the application announces the earlier version
+restarted as a whole, is never refused for this reason. To allow a rollback, the application announces the earlier version
 with `prepare_deploy` first.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Sized
 from typing import Final, NamedTuple
 
 from raft_engine.errors import Rejected
@@ -28,6 +33,7 @@ from raft_engine.recipes.definition.influence.subject import Subject
 from raft_engine.recipes.definition.program import Program
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored.state import State
+from raft_engine.recipes.values.kinds import SCALARS
 from raft_engine.recipes.versions.set_aside import hidden_from_queries
 from raft_engine.types.deploys import Needs
 
@@ -71,6 +77,13 @@ def needed_from_others(state: State, members: Collection[int]) -> dict[str, list
     return readers(state, state.tracker.used.difference(hidden_from_queries(state, members)))
 
 
+def filled_attributes(state: State, members: Collection[int]) -> list[str]:
+    """Return `Needs.filled`. An attribute that is set aside already is left out, as in `needed_from_others`."""
+    tracker = state.tracker
+    visible = tracker.used.difference(hidden_from_queries(state, members))
+    return sorted(filter(tracker.is_hidden_by_setting_aside, visible))
+
+
 def commands_reading(state: State, names: Collection[str]) -> dict[str, list[str]]:
     """Return the commands in which each of these attributes is not proved harmless, if there are any."""
     return {name: commands for name in sorted(names) if (commands := _affected_by(state, name))}
@@ -104,6 +117,34 @@ def removed_attributes(state: State, members: Collection[int]) -> set[str]:
     own_program = state.program
     lacking_here = [recorded.missing_in(own_program) for recorded in recorded_programs]
     return set.intersection(*lacking_here).difference(state.machine.raft_local)
+
+
+def why_data_is_lost(state: State, members: Collection[int], filled: Collection[str] = ()) -> str:
+    """Return why this node's version would hide data without declaring that, or an empty string.
+
+    Only a node that has caught up can rely on the answer. Before that, it may not know of an earlier removal.
+
+    Args:
+        filled: The attributes that a member has reported as changed. This node does not know the initial value of an
+            attribute that it lacks, so by itself it takes a stored 0 or False for no data.
+    """
+    if not state.programs.running(members):
+        return ""
+    undeclared = removed_attributes(state, members).difference(state.machine.raft_retired)
+    lost = sorted(name for name in undeclared if name in filled or _has_stored_data(state, name))
+    if not lost:
+        return ""
+    return (
+        f"this version of {state.owner} lacks the attribute {lost[0]}, which has data; "
+        "start this node with its previous version, and keep the attribute under its name; "
+        f"to drop the data, add raft_retired = {(*state.machine.raft_retired, *lost)!r} to the class; {_ROLL_BACK}"
+    )
+
+
+def _has_stored_data(state: State, name: str) -> bool:
+    _annotation, value = state.foreign.get(name, ("", None))
+    is_plain = type(value) in SCALARS or isinstance(value, Sized)
+    return bool(value) if is_plain else True
 
 
 def objection(state: State, removed: Collection[str], node: int, needs: Needs) -> str:

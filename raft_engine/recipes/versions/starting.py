@@ -7,11 +7,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection
+from typing import Final
 
 import msgspec
 
 from raft_engine.api.engine_view import outline_of
-from raft_engine.errors import ConfigError, Fatal, RaftError
+from raft_engine.errors import ConfigError, Fatal, RaftError, Refused
 from raft_engine.recipes.stored.state import State
 from raft_engine.recipes.versions import removing, returning
 from raft_engine.service.handle import ServiceRaft
@@ -21,6 +22,9 @@ from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.unreadable import UNREADABLE
 
+CATCH_UP_S: Final = 5.0
+"""How long a start waits for a quorum if the node's snapshot suggests that its version loses data."""
+
 logger = logging.getLogger("raft_engine.recipes")
 
 
@@ -28,11 +32,32 @@ class _Status(msgspec.Struct):
     set_aside: SetAside | None = None
 
 
-async def check_version(state: State, raft: ServiceRaft, *, warns: bool = False) -> Collection[int]:
-    """Stop this node's engine if a member objects to its version. Return the members that gave no answer.
+async def check_start(state: State, raft: ServiceRaft) -> None:
+    """Check the version of a node that has just started. The node checks it again before it announces it.
+
+    Raises:
+        ConfigError: The engine was stopped.
+    """
+    seems_to_lose_data = bool(removing.why_data_is_lost(state, outline_of(raft).membership.membership.nodes))
+    await check_version(state, raft, has_caught_up=seems_to_lose_data and await _catch_up(raft))
+
+
+async def _catch_up(raft: ServiceRaft) -> bool:
+    """Apply the committed entries. Return False if there is no quorum to say which those are."""
+    try:
+        await raft.read(lambda _: None, timeout_s=CATCH_UP_S)
+    except Refused:
+        return False
+    except Fatal:  # the check before the announcement was faster, or an entry needs the missing attribute
+        return True
+    return True
+
+
+async def check_version(state: State, raft: ServiceRaft, *, has_caught_up: bool = False) -> Collection[int]:
+    """Stop this node's engine if its version loses data, or a member objects to it. Return the members that gave no answer.
 
     Args:
-        warns: Whether to log the attributes that return without an objection.
+        has_caught_up: Whether the node has applied the committed entries, so that its own state is evidence too.
 
     Raises:
         ConfigError: The engine was stopped.
@@ -45,6 +70,7 @@ async def check_version(state: State, raft: ServiceRaft, *, warns: bool = False)
     if not removed and not readers:
         return ()
     silent = []
+    filled: set[str] = set()
     questions = [asyncio.create_task(_ask(raft, node, address)) for node, address in members.items() if node != raft.node_id]
     try:
         for question in asyncio.as_completed(questions):
@@ -56,19 +82,28 @@ async def check_version(state: State, raft: ServiceRaft, *, warns: bool = False)
                 # After a crash, this node may not know yet that it has brought the attribute back already.
                 returned = await _set_aside_on(raft, node, members[node])
                 readers = {name: command for name, command in readers.items() if name not in returned}
-            if reason := removing.objection(state, removed, node, needs) or returning.objection(state, readers, node, needs):
-                raft.fail(Fatal(reason))  # a failed engine takes no snapshot of what this version has applied
-                raise ConfigError(reason)
+            _refuse_for(removing.objection(state, removed, node, needs), raft)
+            _refuse_for(returning.objection(state, readers, node, needs), raft)
+            filled.update(needs.filled)
     finally:
         for task in questions:
             task.cancel()
-    if warns and (revived := returning.revived(state, readers, members)):
+    if not has_caught_up:
+        return silent
+    _refuse_for(removing.why_data_is_lost(state, members, filled), raft)
+    if revived := returning.revived(state, readers, members):
         logger.warning(
             "once every member runs this version, commands see the earlier value of %s again, which may be outdated (hint: %s)",
             ", ".join(revived),
             "to begin with the initial value, deploy a version in which the attribute has a new name",
         )
     return silent
+
+
+def _refuse_for(reason: str, raft: ServiceRaft) -> None:
+    if reason:
+        raft.fail(Fatal(reason))  # a failed engine takes no snapshot of what this version has applied
+        raise ConfigError(reason)
 
 
 async def _set_aside_on(raft: ServiceRaft, node: NodeId, address: NodeAddress) -> list[str]:
