@@ -124,6 +124,7 @@ TABLE: Final[Mapping[str, Meaning]] = {
     "unsupported_media_type": Meaning(ExitCode.USAGE, Trait.LASTING),
     "usage": Meaning(ExitCode.USAGE, Trait.LASTING),
     "config": Meaning(ExitCode.CONFIG, Trait.LASTING),
+    "plaintext_refused": Meaning(ExitCode.CONFIG, Trait.LASTING),
     "tls_required": Meaning(ExitCode.CONFIG, Trait.LASTING),
     "unusable_certificate": Meaning(ExitCode.CONFIG, Trait.LASTING),
     "not_an_endpoint": Meaning(ExitCode.UNREACHABLE, Trait.NODE_FAILED),

@@ -341,6 +341,7 @@ class Session:
         )
         if tls.always:
             http.check_tls()
+        http.access.check_endpoints(map(http.with_scheme_in_use, endpoints))
         if uses_own_credentials:
             self._warn_once_of_credentials(tls)
         return EngineClient(http, endpoints, identity)
@@ -349,7 +350,7 @@ class Session:
         """Return the TLS files of the settings. If one endpoint uses TLS, every node is asked over TLS (`always`)."""
         settings = self.settings
         always = settings.always_tls or not all(map(is_plain, endpoints))
-        return Tls(settings.cacert, settings.cert, settings.key, always=always)
+        return Tls(settings.cacert, settings.cert, settings.key, always=always, allows_plaintext=settings.allows_plaintext)
 
     def _new_etcd_client(self, endpoints: Sequence[str], other_cluster_tls: Tls | None) -> ClusterClient:
         """Return a client of etcd. `other_cluster_tls` replaces the certificates of the settings, but not their login."""

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
-from raft_engine.common.net.hosts import is_loopback
+from raft_engine.common.net.endpoint_urls import exposes_secret
 from raftctl.advice import DIR, FILE, Advice, Command, Hint, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import link_obstacles
@@ -359,7 +359,7 @@ def _no_longer_members(urls: Sequence[str]) -> str:
 
 
 def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
-    exposed = [endpoint for endpoint in dict.fromkeys(facts.endpoints) if _is_remote_plaintext(endpoint)]
+    exposed = [endpoint for endpoint in dict.fromkeys(facts.endpoints) if exposes_secret(endpoint)]
     if not exposed:
         return
     evidence = f"traffic to {listed(exposed)} is not encrypted, so tokens and data can be read and changed in transit"
@@ -371,16 +371,6 @@ def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
     else:
         fix = Advice("use https: docs/security.md has the steps", "until then use a private network, such as a VPN")
         yield Diagnosis(Severity.INFO, evidence, fix)
-
-
-def _is_remote_plaintext(endpoint: str) -> bool:
-    if not endpoint.lower().startswith("http://"):
-        return False
-    address = host_and_port(endpoint)
-    if address is None:
-        return False
-    host, _port = address
-    return not is_loopback(host)
 
 
 def _token(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -8,6 +8,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from raft_engine.common.system.file_stamp import Stamp, stamp_of
 from raftctl.client.http_types import Tls
+from raftctl.client.plaintext import check_may_send
 from raftctl.client.tls import LoadedTls, load_tls
 from raftctl.config.settings import read_token
 from raftctl.errors import CtlError
@@ -67,6 +68,7 @@ class Access(NamedTuple):
 
     token: FromFiles[str | None]
     tls: FromFiles[LoadedTls]
+    allows_plaintext: bool
 
     @classmethod
     def of(cls, files: Tls, token: str | None, token_file: Path | None) -> Access:
@@ -74,7 +76,25 @@ class Access(NamedTuple):
         return cls(
             FromFiles([token_file], lambda: token if token_file is None else read_token(token_file), token),
             FromFiles([files.cacert, files.cert, files.key], lambda: load_tls(files)),
+            files.allows_plaintext,
         )
+
+    def check_endpoints(self, urls: Iterable[str]) -> None:
+        """Refuse the endpoints before the first request, if the token may not go to one of them."""
+        for url in urls:
+            self.headers_for(url)
+
+    def headers_for(self, url: str) -> dict[str, str]:
+        """Return the header with the token, if there is one. Every request gets its token here.
+
+        Raises:
+            CtlError: `plaintext_refused` if the token may not go to this URL.
+        """
+        token = self.token.last()
+        if token is None:
+            return {}
+        check_may_send("token", url, allows_plaintext=self.allows_plaintext)
+        return {"authorization": f"Bearer {token}"}
 
     @property
     def version(self) -> int:

@@ -40,6 +40,7 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Reply
 from raftctl.client.parallel import ALONE_S, ParallelCalls, call_all
+from raftctl.client.plaintext import check_all_were_asked
 from raftctl.client.replies import converted, decode_status, decoded, failure
 from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
@@ -136,6 +137,7 @@ class Discovery:
         outcomes = self._identify_and_reject_strangers(outcomes)  # a slow node may have turned out to be a stranger
 
         observed = Observation(nodes=tuple(_reports(outcomes, whereabouts)), balancers=tuple(sorted(self.balancers)))
+        check_all_were_asked(observed)
         self._remember(observed)
         return observed
 

@@ -226,8 +226,8 @@ class Http:
         all_headers = {**_DEFAULT_HEADERS, **(headers or {})}
         if self.identity.id and not url.endswith(_POLLS):
             all_headers["x-raft-cluster"] = self.identity.id
-        if (token := self.access.token.last()) is not None and not url.endswith(_PROBE):
-            all_headers["authorization"] = f"Bearer {token}"
+        if not url.endswith(_PROBE):
+            all_headers |= self.access.headers_for(url)
         return all_headers
 
     def audit_headers(self, url: str) -> dict[str, str]:

@@ -18,6 +18,7 @@ class Tls(msgspec.Struct, frozen=True):
     Args:
         always: Every node is asked over TLS, whatever its URL in the membership says.
         direct: No proxy is used. gRPC uses no proxy, so the other requests to etcd use none either.
+        allows_plaintext: A token or a password may go to other machines without TLS.
     """
 
     cacert: Path | None = None
@@ -25,6 +26,7 @@ class Tls(msgspec.Struct, frozen=True):
     key: Path | None = None
     always: bool = False
     direct: bool = False
+    allows_plaintext: bool = False
 
 
 NO_TLS_FILES: Final = Tls()

@@ -60,6 +60,7 @@ def _flags_so_far(ctx: typer.Context) -> Flags:
         cacert=typed_option(ctx, "cacert"),
         cert=typed_option(ctx, "cert"),
         key=typed_option(ctx, "tls_key"),
+        insecure_allow_plaintext=bool(typed_option(ctx, "insecure_allow_plaintext")),
     )
 
 

@@ -108,6 +108,7 @@ _COMMON_DECLARATIONS: Final = (
     option("--cacert FILE", "CA certificate of the nodes."),
     option("--cert FILE", "Client certificate."),
     option("--key FILE", "Client key; default: the .key file next to --cert."),
+    option("--insecure-allow-plaintext", "Send the token or password to other machines without TLS."),
     option("--engine ENGINE", "The cluster's engine: raft or etcd.", case_sensitive=False),
     option("--user NAME", "etcd user name, or NAME:PASSWORD."),
     option("--password-file FILE", "File with the user's password (or RAFTCTL_PASSWORD)."),

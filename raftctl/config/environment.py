@@ -23,6 +23,7 @@ VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
     "CACERT": ("of the context", "As `--cacert`."),
     "CERT": ("of the context", "As `--cert`."),
     "KEY": ("of the context", "As `--key`."),
+    "INSECURE_ALLOW_PLAINTEXT": ("of the context", "`1`: as `--insecure-allow-plaintext`."),
     "TIMEOUT": ("of the context, or the command's own", "As `--timeout`: 500ms, 5s, 2m."),
     "REQUEST_TIMEOUT": ("of the context, or 5s", "As `--request-timeout`."),
     "OUTPUT": ("of the context, or table", "As `--output`."),

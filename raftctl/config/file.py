@@ -76,6 +76,8 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     """Certificate of this client."""
     key: str | None = None
     """Private key for `cert`. Default: the `.key` file next to the certificate."""
+    insecure_allow_plaintext: bool | None = None
+    """`true` lets the token or the password go to other machines without TLS."""
     timeout: str | None = None
     """Time limit of a command; its `--help` shows the default."""
     request_timeout: str | None = None

@@ -83,6 +83,7 @@ class Flags(NamedTuple):
     cacert: Path | None = None
     cert: Path | None = None
     key: Path | None = None
+    insecure_allow_plaintext: bool = False
     color: ColorChoice | None = None
     quiet: bool = False
     verbose: bool = False
@@ -409,6 +410,15 @@ class Settings:
     @property
     def _has_certificates_in_any_source(self) -> bool:
         return any(self._written(name) is not None for name in TLS_FILES)
+
+    @property
+    def allows_plaintext(self) -> bool:
+        """Whether a token or a password may go to other machines without TLS."""
+        if self.flags.insecure_allow_plaintext:
+            return True
+        if variable("INSECURE_ALLOW_PLAINTEXT") is not None:
+            return is_on("INSECURE_ALLOW_PLAINTEXT")
+        return self.context is not None and bool(self.context.insecure_allow_plaintext)
 
     # -- output ------------------------------------------------------------------------------------
 

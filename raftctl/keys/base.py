@@ -59,31 +59,37 @@ class BaseKeys:
         with public_errors():
             token = None if token is None else one_token(token, "token")
         files = Tls(
-            _make_absolute(ca_file, "ca_file"), _make_absolute(cert_file, "cert_file"), _make_absolute(key_file, "key_file")
+            _make_absolute(ca_file, "ca_file"),
+            _make_absolute(cert_file, "cert_file"),
+            _make_absolute(key_file, "key_file"),
+            allows_plaintext=insecure_allow_plaintext,
         )
         self._set_up(urls, Access.of(files, token, _make_absolute(token_file, "token_file")), timeout_s)
 
     @classmethod
-    def from_access_file(cls, path: str | Path, *, timeout_s: float = 10) -> Self:
+    def from_access_file(cls, path: str | Path, *, timeout_s: float = 10, insecure_allow_plaintext: bool = False) -> Self:
         """Return a client with the endpoints and the credential in a file of `raftctl context export`.
 
         Args:
             path: The access file. If it is replaced, the client uses its new credential and CA, but keeps the endpoints.
             timeout_s: How long a call may take, including its retries.
+            insecure_allow_plaintext: Allow sending the token to other machines without encryption.
 
         Raises:
             ConfigError: The file cannot be used.
         """
         file = Path(path).absolute()
-        access = Access(FromFiles([file], lambda: _token_in(file)), FromFiles([file], lambda: _tls_in(file)))
+        access = Access(
+            FromFiles([file], lambda: _token_in(file)), FromFiles([file], lambda: _tls_in(file)), insecure_allow_plaintext
+        )
         with public_errors():
             found = read_access(file)
             _require_raft(found.engine)
             urls = _parse_endpoints(found.endpoints, has_secret=False)
-            access.token.last()
             if found.cacert or found.cert or any(url.startswith("https:") for url in urls):
                 urls = [f"https:{url.partition(':')[2]}" for url in urls]  # as for an imported context
                 access.tls.last()
+            _parse_endpoints(urls, has_secret=access.token.last() is not None and not insecure_allow_plaintext)
         return cls.__new__(cls)._set_up(urls, access, timeout_s)  # noqa: SLF001
 
     @classmethod
@@ -104,10 +110,16 @@ class BaseKeys:
         settings = Settings(Flags(context=name))
         with public_errors():
             _require_raft(settings.engine)
-            files = Tls(_make_absolute(settings.cacert), _make_absolute(settings.cert), _make_absolute(settings.key))
+            files = Tls(
+                _make_absolute(settings.cacert),
+                _make_absolute(settings.cert),
+                _make_absolute(settings.key),
+                allows_plaintext=settings.allows_plaintext,
+            )
             access = Access.of(files, settings.token, _make_absolute(settings.token_file_in_use))
             identity = ClusterIdentity.from_settings(settings)
             urls = settings.endpoints
+            access.check_endpoints(urls)
         learn = partial(_learn_cluster, urls, access, files, identity) if identity.must_be_learned(len(urls)) else None
         return cls.__new__(cls)._set_up(urls, access, timeout_s, identity, learn)  # noqa: SLF001
 

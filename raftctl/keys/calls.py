@@ -249,7 +249,7 @@ class Caller:
             method,
             url,
             path,
-            self._headers(request, call),
+            self._headers(url, request, call),
             request.body,
             tls=tls.context if tls else None,
             connect_s=retries.attempt_s,
@@ -267,10 +267,8 @@ class Caller:
             raise of_tls or missing_reply(error, method, url + path if was_change_sent else url) from error
         return reply
 
-    def _headers(self, request: Request[T], call: Call) -> dict[str, str]:
-        headers = {"user-agent": "raftctl"}
-        if (token := self.access.token.last()) is not None:
-            headers["authorization"] = f"Bearer {token}"
+    def _headers(self, url: str, request: Request[T], call: Call) -> dict[str, str]:
+        headers = {"user-agent": "raftctl"} | self.access.headers_for(url)
         if (cluster := call.cluster or self.identity.id) and request.path != _STATUS:
             headers["x-raft-cluster"] = cluster
         if request.method != "GET":

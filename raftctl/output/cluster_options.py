@@ -14,12 +14,12 @@ from typing import Final
 from raftctl.advice import Command
 from raftctl.command_table import repeated_options, works_on_directory
 from raftctl.config import etcdctl
-from raftctl.config.environment import SECRETS, variable
+from raftctl.config.environment import SECRETS, is_on, variable
 from raftctl.config.paths import config_path, default_config_path
 from raftctl.config.settings import TLS_FILES, Engine, Settings
 from raftctl.errors import CtlError
 
-ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
+ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file", "insecure_allow_plaintext")
 """The options that give access to a cluster."""
 
 
@@ -51,6 +51,7 @@ def _of_environment(command: Command, settings: Settings) -> dict[str, object]:
         if _has_endpoints_of_environment(settings):
             options["e"] = ",".join(settings.endpoints)
         options |= _files_of_environment(settings)
+        options["insecure_allow_plaintext"] = is_on("INSECURE_ALLOW_PLAINTEXT")
         options["user"] = _user_of_environment(settings)
     return options
 

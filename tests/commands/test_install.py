@@ -352,6 +352,25 @@ def test_a_drop_in_of_the_backup_unit_outlasts_an_upgrade_and_is_reported(host):
 
 
 @pytest.mark.slow
+def test_the_timers_may_use_plaintext_for_as_long_as_the_node_may(host):
+    def permitted():
+        files = (host.root / "etc/systemd/system").glob("*.d/*.conf")
+        return {file.parent.name for file in files if "Environment=RAFTCTL_INSECURE_ALLOW_PLAINTEXT=1" in file.read_text()}
+
+    (host.directory / "backup.token").write_text("secret")
+    host.install()
+    assert not permitted()
+    host.edit("[security]", "[security]\ninsecure_allow_plaintext = true")
+    host.install()
+    assert permitted() == {"raft-backup.service.d", "raft-doctor-fix@.service.d"}
+    assert "insecure" not in (host.root / "etc/raft/raftctl.toml").read_text()
+    assert not host.ask(dry_run=True).backup_drop_ins
+    host.edit("insecure_allow_plaintext = true", "")
+    host.install()
+    assert not permitted()
+
+
+@pytest.mark.slow
 def test_a_token_in_the_directory_installs_its_timer(host):
     (host.directory / "doctor-fix.token").write_text("secret")
     assert "secret" not in str(host.install())

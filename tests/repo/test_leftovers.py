@@ -48,6 +48,11 @@ LEFTOVERS = [
         "another_life",
         "A node of 0.9.0 sends this code in place of `incarnation_changed`.",
     ),
+    (
+        "raft_engine/common/installer/timers.py",
+        "_PLAINTEXT_DROP_IN",
+        "The timers' contexts cannot have the key insecure-allow-plaintext, because raftctl 0.9.0 refuses it.",
+    ),
 ]
 
 

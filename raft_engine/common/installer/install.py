@@ -45,7 +45,7 @@ from raft_engine.common.installer.settings import (
     present_settings,
 )
 from raft_engine.common.installer.software import Software, current_environment, prepare, switch, version_in
-from raft_engine.common.installer.timers import put_timers
+from raft_engine.common.installer.timers import put_plaintext_permission, put_timers
 from raft_engine.common.settings.service_layout import SERVICE_UNIT, SERVICE_USER
 
 _LISTEN: Final = ("listen.management", "listen.raft")
@@ -178,6 +178,7 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
         _check_new_addresses(present, new_settings, knows_ports=not _started_before_change(service, record))
     decision = _decide(request, service, software, has_problems=bool(report.problems), has_data=report.has_data)
     report.starts = decision.starts
+    put_plaintext_permission(changes)  # before the software that needs it
     _put_software(request, record, software, decision, changes)
 
     # The record is saved twice: as unfinished before the files change, and as final afterwards.

@@ -19,6 +19,12 @@ from raft_engine.common.installer.machine import (
 from raft_engine.common.installer.settings import Settings
 
 _HEADER: Final = "# The installation rewrites this file. To keep your own edits, delete this line.\n"
+_PLAINTEXT_DROP_IN: Final = "insecure-allow-plaintext.conf"
+_PLAINTEXT_PERMISSION: Final = """\
+# The installation keeps this file for as long as node.toml has insecure_allow_plaintext = true.
+[Service]
+Environment=RAFTCTL_INSECURE_ALLOW_PLAINTEXT=1
+"""
 
 
 class Timer(NamedTuple):
@@ -49,11 +55,27 @@ def digest_of_token(timer: Timer) -> str:
     return hashlib.sha256(text_of(ETC / timer.token).strip().encode()).hexdigest()
 
 
+def put_plaintext_permission(changes: Changes) -> None:
+    """Add the changes that let the timers send their tokens without TLS, or not, as the node's settings say.
+
+    The permission is a variable, because raftctl 0.9.0 refuses a context with an unknown key.
+    """
+    is_allowed = str(changes.report.settings.get("security.insecure_allow_plaintext")).strip().lower() == "true"
+    for timer in TIMERS.values():
+        service = timer.unit.format("").replace(".timer", ".service")
+        drop_in = UNITS / f"{service}.d" / _PLAINTEXT_DROP_IN
+        if is_allowed:
+            changes.put(drop_in, _PLAINTEXT_PERMISSION)
+        elif drop_in.exists():
+            changes.add(f"delete {drop_in}", drop_in.unlink)
+
+
 def put_timers(request: Request, changes: Changes) -> None:
     """Add the changes of the timers. A timer that the request does not name stays enabled or disabled."""
     report = changes.report
     cluster = report.settings["cluster"]
-    report.backup_drop_ins = sorted(path.name for path in UNITS.glob("raft-backup.service.d/*.conf"))
+    drop_ins = {path.name for path in UNITS.glob("raft-backup.service.d/*.conf")}
+    report.backup_drop_ins = sorted(drop_ins - {_PLAINTEXT_DROP_IN})
     for name, timer in TIMERS.items():
         _put_timer(request, name, timer, timer.unit.format(cluster), changes)
 

@@ -1,9 +1,10 @@
-"""Checks the endpoints that a program passes to `connect` or to the client for keys."""
+"""Checks the endpoints of `connect`, of the client for keys and of raftctl, and decides where a secret may go."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
+from functools import lru_cache
 from urllib.parse import urlsplit
 
 from raft_engine.common.net.hosts import is_loopback
@@ -30,12 +31,27 @@ def endpoint_urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[s
         scheme, host = _scheme_and_host(url)
         if scheme not in {"http", "https"} or not host:
             raise ValueError(f"the endpoint {url!r} is not a URL such as https://10.0.0.1:9101")
-        if has_secret and scheme == "http" and not is_loopback(host):
+        if has_secret and exposes_secret(url):
             hint = "use https, or accept the risk with insecure_allow_plaintext=True"
             raise ValueError(f"the token would be sent to {url} without encryption; {hint}")
     return urls
 
 
+def exposes_secret(url: str) -> bool:
+    """Return whether a secret would cross the network in clear text: the URL has no TLS, and may lead to another machine."""
+    if url[:8].lower() == "https://":
+        return False
+    origin = origin_of(url)
+    _scheme, host = _scheme_and_host(origin)
+    return host is None or "@" in origin or not is_loopback(host)  # parsers disagree about the host after a user
+
+
+def origin_of(url: str) -> str:
+    """Return a URL without its path."""
+    return "/".join(url.split("/", 3)[:3])
+
+
+@lru_cache(maxsize=64)  # each request without TLS asks
 def _scheme_and_host(url: str) -> tuple[str, str | None]:
     """Return the scheme and the host of a URL, or "" and None if the URL or its port is invalid."""
     with contextlib.suppress(ValueError):

@@ -33,6 +33,7 @@ from raftctl.client.etcd.protobuf import decode, encode, text
 from raftctl.client.etcd.targets import authority_of, ips_of, target_of
 from raftctl.client.http import Http
 from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
+from raftctl.client.plaintext import check_may_send
 from raftctl.client.tls import inspect
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.etcd_vitals import Metrics
@@ -342,6 +343,8 @@ class Channels:
         if self._tls.always and not url.startswith("https:"):
             message = f"{url} does not use TLS, unlike the other endpoints"
             raise CtlError("tls_required", message, hint="let the member advertise an https client URL")
+        if self._login is not None:
+            check_may_send("password", url, allows_plaintext=self._tls.allows_plaintext)
         current = self._channel_by_url.get(url)
         if current is not None and url not in self._failed_urls:
             return current.channel

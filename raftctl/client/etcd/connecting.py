@@ -6,12 +6,15 @@ import contextlib
 import functools
 from collections.abc import Mapping, Sequence
 
+import msgspec
+
 from raftctl.client.etcd.channel import Channels, Login
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.http_types import Tls
+from raftctl.client.plaintext import check_may_send
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.config.etcdctl import with_client_port
 from raftctl.config.etcdctl_advice import warn_of_missing_password, warn_of_variables
@@ -43,6 +46,10 @@ def connect(
     warn_of_variables(settings)
     warn_of_missing_password(settings)
     login = Login(settings.user, settings.password, settings.request_timeout_s) if settings.user is not None else None
+    tls = msgspec.structs.replace(tls, allows_plaintext=settings.allows_plaintext)
+    if login is not None:
+        for url in endpoints:
+            check_may_send("password", url, allows_plaintext=tls.allows_plaintext)
     channels = Channels(tls=tls, login=login, deadline=deadline, changes=changes, verbose=settings.flags.verbose)
     entry = settings.context
     name = settings.context_name

@@ -31,6 +31,7 @@ from raftctl.client.etcd.protobuf import blobs, decode, encode
 from raftctl.client.etcd.usage import usage_of
 from raftctl.client.links import with_links
 from raftctl.client.parallel import ask_each
+from raftctl.client.plaintext import check_all_were_asked
 from raftctl.client.progress import ProgressSampler, await_last_entry
 from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster import models
@@ -122,6 +123,7 @@ class EtcdClient:
         needs_full_timeout = full_timeout_for != ()
         within_s = self._request_timeout_s if needs_full_timeout else self._poll_timeout_s
         self._last_poll = self._progress.observe(lambda: self._poller.observe(within_s))
+        check_all_were_asked(self._last_poll)
         return self._last_poll
 
     def follow(self, cluster_id: str, urls: Sequence[str]) -> None:

@@ -149,6 +149,7 @@ def _new_entry(session: Session, settings: Settings, typed_drivers: Sequence[str
         connection = _connection_of_options(session)
     return msgspec.structs.replace(
         connection,
+        insecure_allow_plaintext=flags.insecure_allow_plaintext or None,
         timeout=flags.timeout,
         manifest=None if manifest is None else str(manifest),
         # Any other output format applies only to this command.

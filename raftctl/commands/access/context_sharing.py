@@ -238,7 +238,9 @@ def import_context(
         session.output.warn(f"{file} holds the private key of {holder}", "tell the cluster's admin to replace that key")
     folder = config_path().absolute().parent / "credentials" / name
     new_files = _files_by_field(access, folder, _stem_of(credentials.chain))
-    paths = _paths_for_context(new_files)
+    fields: dict[str, object] = {**_paths_for_context(new_files)}
+    if session.flags.insecure_allow_plaintext:
+        fields["insecure_allow_plaintext"] = True
     dry_run = session.flags.dry_run
     with exclusive(config_path(), dry_run=dry_run):
         present = read_config().contexts.get(name)
@@ -247,7 +249,7 @@ def import_context(
                 raise _name_taken_error(name, file)
             if _is_older(credentials.chain, new_files["cert"].path):
                 session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
-        save_context = partial(_save_context, name, access, paths, is_new=present is None, dry_run=dry_run)
+        save_context = partial(_save_context, name, access, fields, is_new=present is None, dry_run=dry_run)
         files_to_write = [new for new in new_files.values() if new.contents]
         # `write` creates temporary files, calls `first`, and only then renames them. So if the context cannot be saved,
         # the old files stay in place.
@@ -258,11 +260,11 @@ def import_context(
     _show_imported(session, name, endpoints, folder, is_new=present is None)
 
 
-def _save_context(name: str, access: AccessFile, paths: dict[str, str | None], *, is_new: bool, dry_run: bool) -> None:
-    """Store the endpoints and the paths of the imported files. An existing context keeps its other settings."""
+def _save_context(name: str, access: AccessFile, fields: dict[str, object], *, is_new: bool, dry_run: bool) -> None:
+    """Store the endpoints, and `fields` such as the paths of the imported files. An existing context keeps its other settings."""
 
     def with_access(entry: ContextEntry) -> ContextEntry:
-        return msgspec.structs.replace(entry, endpoints=access.endpoints, **paths)
+        return msgspec.structs.replace(entry, endpoints=access.endpoints, **fields)
 
     if is_new:
         add_context(name, with_access(ContextEntry(endpoints=(), engine=access.engine)), dry_run=dry_run)

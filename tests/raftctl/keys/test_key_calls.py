@@ -7,7 +7,7 @@ import pytest
 
 from raft_engine.management.routes import kv
 from raftctl.client.access import Access
-from raftctl.client.http_types import NO_TLS_FILES, Reply
+from raftctl.client.http_types import Reply, Tls
 from raftctl.client.transport import NoReplyError, NotSentError
 from raftctl.errors import CtlError
 from raftctl.keys import (
@@ -56,7 +56,7 @@ class Script:
         self.sent = []
         self.disconnected = []
         endpoints = Endpoints([f"http://{host}" for host in hosts])
-        self.store = Store(Caller(self, endpoints, Access.of(NO_TLS_FILES, None, token_file), **options), 10.0)
+        self.store = Store(Caller(self, endpoints, Access.of(Tls(allows_plaintext=True), None, token_file), **options), 10.0)
 
     def now(self):
         return self.time

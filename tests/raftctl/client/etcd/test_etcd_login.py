@@ -200,3 +200,32 @@ def test_any_stored_password_is_masked(password):
 def test_a_password_in_place_of_its_file_is_not_printed(raftctl):
     done = raftctl("status --engine etcd -e 127.0.0.1:1 --user root --password-file tulip-42", code=3)
     assert "tulip-42" not in done.out + done.err
+
+
+@pytest.mark.parametrize("source", ["option", "etcdctl"])
+def test_a_password_goes_to_another_machine_only_over_tls(raftctl, monkeypatch, source):
+    monkeypatch.setattr(Channels, "_open", lambda *_: pytest.fail("a connection was opened"))
+    options = "-e 127.0.0.1:1,192.0.2.1:2379 --user root:plum"
+    if source == "etcdctl":
+        monkeypatch.setenv("ETCDCTL_ENDPOINTS", "192.0.2.1:2379")
+        monkeypatch.setenv("ETCDCTL_USER", "root:plum")
+        raftctl("context remove demo")
+        options = ""
+    refused = raftctl(f"status --engine etcd {options}", code=3)
+    assert "--insecure-allow-plaintext" in refused.err
+
+
+def test_no_password_goes_to_the_plaintext_address_of_a_member(channels, monkeypatch):
+    monkeypatch.setattr(Channels, "_open", lambda *_: pytest.fail("a connection was opened"))
+    with pytest.raises(CtlError) as refused:
+        channels.read("http://192.0.2.1:2379", STATUS, within_s=LIMIT_S)
+    assert refused.value.code == "plaintext_refused"
+
+
+@pytest.mark.slow
+def test_the_permission_lets_a_password_go_without_tls(raftctl, serve, resolver):
+    member = serve()
+    resolver.answers["etcd.test"] = ["127.0.0.1"]
+    options = member.options.replace("127.0.0.1", "etcd.test")
+    raftctl(f"status {options} --user root:plum --insecure-allow-plaintext", code=4)  # the member's reply is no status
+    assert ("root", "plum") in member.logins
