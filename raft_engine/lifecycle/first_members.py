@@ -40,7 +40,7 @@ LATER_S = 2.0
 class FirstMembers:
     """Forms the cluster from its initial members. Call `begin` once.
 
-    `alarm` says why the node waits. The callbacks come from the `Member` that owns this object.
+    `alarm` says why the node waits. The callbacks come from the `Forming` that owns this object.
 
     Attributes:
         answer: What this node answers to requests of other nodes.
@@ -62,7 +62,7 @@ class FirstMembers:
         self.settled = asyncio.Event()
         """Set when the cluster is formed, or is found to have started without this node."""
         self.start_requested = asyncio.Event()
-        """Set by `Member` when the node is asked to start its engine. It ends the pause between two attempts."""
+        """Set by `Forming` when the node is asked to start its engine. It ends the pause between two attempts."""
         self._forming: asyncio.Task[None] | None = None
         self._asking: asyncio.Task[None] | None = None
         self._is_expected = False

@@ -1,17 +1,16 @@
-"""One member of a cluster on one data directory: bootstrap, and starting, stopping and wiping the
-engine.
+"""One member of a cluster on one data directory: starting, stopping and wiping its engine.
 
 The engine is restarted when the cluster is formed (the log then has its first entry), after a wipe,
 at an operator's request, and after a transient failure of the disk (`may_pass`). The directory stays
 locked meanwhile. The engine of a blank member is passive: it answers bootstrap requests, and follows a
 leader that adds the member.
 
-A member is blank until it takes part in a bootstrap or gets a log from a leader. It is fenced if its directory is an
-outdated copy or its cluster was replaced.
+A member is blank until it takes part in a bootstrap (`forming.py`) or gets a log from a leader (`joined_cluster.py`). It is
+fenced if its directory is an outdated copy or its cluster was replaced (`fencing.py`).
 
 A boot may run several engines in turn. What follows a failed start of an engine depends on the error:
 
-    a failure of the disk that may pass   another start after a pause (`_plan_retry`)
+    a failure of the disk that may pass   another start after a pause (`retries.py`)
     damage that a rebuild repairs         no retry: the member has the alarm `cannot_start`, and *waits for a rebuild*
     any other error                       no retry: the failure is *final*
 
@@ -32,7 +31,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 
@@ -47,20 +45,17 @@ from raft_engine.config import Config
 from raft_engine.core.quorum import has_quorum
 from raft_engine.errors import Damaged, RaftError, StorageFailed, WouldLose
 from raft_engine.lifecycle import bootstrap
-from raft_engine.lifecycle.admission import admits
-from raft_engine.lifecycle.bootstrap import BootstrapResponder
-from raft_engine.lifecycle.copied_directory import CopiedDirectory
-from raft_engine.lifecycle.first_members import LATER_S, FirstMembers
-from raft_engine.lifecycle.full_disk import FullDisk, measure
+from raft_engine.lifecycle.fencing import Fencing
+from raft_engine.lifecycle.forming import Forming
+from raft_engine.lifecycle.full_disk import FullDisk
+from raft_engine.lifecycle.joined_cluster import JoinedCluster
 from raft_engine.lifecycle.kind_guard import KindGuard
-from raft_engine.lifecycle.known_starts import KnownStarts
 from raft_engine.lifecycle.last_contact import note_contacts
 from raft_engine.lifecycle.lost_snapshot import replace_lost_snapshots
 from raft_engine.lifecycle.moved_members import commit_new_addresses
-from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
-from raft_engine.lifecycle.retries import Pauses, is_disk_full, may_pass
+from raft_engine.lifecycle.retries import Retries, is_disk_full, may_pass
+from raft_engine.lifecycle.stopped_engine import StoppedEngine
 from raft_engine.lifecycle.stopped_status import StoppedStatus
-from raft_engine.runtime.fatal_error import failure_alarm
 from raft_engine.storage.directory.address_file import read_moved, write_moved
 from raft_engine.storage.directory.closed_log import purge_closed_log
 from raft_engine.storage.directory.data_dir import DataDir
@@ -68,8 +63,6 @@ from raft_engine.storage.directory.new_cluster import join_cluster
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity, bootstrap_state, new_incarnation
 from raft_engine.storage.interface import StateMachine
-from raft_engine.storage.recovery_hints import for_stopped_engine, name_node, with_hint
-from raft_engine.transport.bootstrap import bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.copy_stream import CopySource
 from raft_engine.transport.credentials import NodeTls
@@ -79,16 +72,14 @@ from raft_engine.transport.handshake import StatusHello
 from raft_engine.transport.member_status import StatusSource, member_status
 from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
-from raft_engine.types.hard_state import Recovery
-from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, PeerId
-from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.membership import NodeAddress, StoredMembership
-from raft_engine.types.metrics import Alarm, RaftMetrics, ServerState
+from raft_engine.types.log_id import LogId
+from raft_engine.types.membership import NodeAddress
+from raft_engine.types.metrics import Alarm, RaftMetrics
 
 logger = logging.getLogger("raft_engine.node")
 
-ASK_TIMEOUT_S = 2.0
+STATUS_TIMEOUT_S = 2.0
 DIRECTORY_LOOK_S = 1.0
 """The pause between two checks of the data directory. It limits how long a node acknowledges writes
 after its directory is gone.
@@ -98,8 +89,6 @@ INTRODUCTION_S = 1.0
 HAND_OVER_PAUSE_MIN_S = 0.002
 HAND_OVER_PAUSE_MAX_S = 0.25
 """The pause between two checks of a handover doubles, so that a refusing voter is not asked too often."""
-REPLY_FLUSH_S = 0.05
-"""Time for the answer to "start" to leave over the transport, which is closed for the restart."""
 
 
 @dataclass(eq=False, repr=False)
@@ -141,8 +130,6 @@ class Member:
     def __post_init__(self) -> None:
         # The engine.
         self.raft: Raft | None = None
-        self.last_metrics: RaftMetrics | None = None
-        """The last metrics of a stopped engine."""
         self.engine_starts = 0
         """The number of engine starts in this process. With the boot counter it identifies a run of the engine."""
         self._lock = asyncio.Lock()
@@ -151,17 +138,8 @@ class Member:
         self.start_task = self._tasks.start
         """Starts work that `close` waits for."""
         self._is_closing = False
-
-        # Failures and retries.
-        self._error: Exception | None = None
-        """The value of `error` while no engine runs."""
-        self._retry: asyncio.Task[None] | None = None
-        """The next start of a failed engine. An operator's stop or wipe calls it off."""
-        self.pauses = Pauses()
-        self._full_disk: FullDisk | None = None
-        """The value of `full_disk` while no engine runs. It ends with the retries."""
-        self._rebuild_alarm: Alarm | None = None
-        """The alarm about the damage that made the last start fail, until the files are replaced."""
+        self._stopped = StoppedEngine(self.data_dir)
+        self.retries = Retries(self._tasks, lambda: self._replace_engine(None, "its disk may work again"))
 
         # Connections to peers.
         self.kind = KindGuard(self.data_dir)
@@ -172,36 +150,17 @@ class Member:
         self._stopped_status = StoppedStatus(self._new_status_transport)
         """Listens at the raft address while no engine runs, and reports this node's status to other members."""
 
-        # Forming or joining a cluster.
-        self._data_elsewhere = ""
-        """A sentence that says where the data of this empty node seems to be, or ""."""
-        self._cluster_ids: dict[NodeId, str] = {}
-        """The cluster ids reported by peers while this node had none."""
-        self._responder = BootstrapResponder(
-            lambda: self.data_dir.identity, self.data_dir.save_identity, self._on_start_request
-        )
-        self._forming_restart: asyncio.Task[None] | None = None
-        """The restart of the engine that follows the forming of the cluster."""
-        self.first = FirstMembers(
-            data_dir=self.data_dir,
+        # The member's place in a cluster.
+        self.forming = Forming(
+            self.data_dir,
+            self._tasks,
             address=lambda: self.address,
-            ask=self._ask,
-            answer=self._responder.answer,
-            init=self.init,
-            restarted=self._wait_for_forming_restart,
-            run=self._tasks.start,
+            tls=self.tls,
+            kind=self.kind,
+            restart_engine=self._replace_blank_engine,
         )
-        """Forms the cluster from its configured initial members."""
-
-        # Fencing. Peers compare boots to find an older copy of this node's directory (`_fence`), and
-        # they report if a new cluster has replaced this one (`_supersede`).
-        self._is_boot_named = False
-        """Whether this start of the process (its boot) has stored the random name by which peers know it."""
-        self._starts = KnownStarts(self.data_dir, self._tasks.start)
-        self._boots = self._starts.boots
-        self._copy = CopiedDirectory(self.data_dir, self._boots, self._ask)
-        self._boots.on_refused = lambda _peer, why: self._fence(why)
-        self._replaced = ReplacedClusters(self.data_dir, self._tasks.start, self._supersede)
+        self._fencing = Fencing(self.data_dir, self._tasks, self.forming.ask, lambda: self.raft)
+        self._joined = JoinedCluster(self.data_dir, self._lock, on_joined=self._fencing.replaced.store)
 
     @property
     def identity(self) -> Identity:
@@ -219,7 +178,7 @@ class Member:
     def error(self) -> Exception | None:
         """Why the engine failed, or could not start again."""
         raft = self.raft
-        return self._error if raft is None else raft._loop.fatal  # noqa: SLF001 (not for applications)
+        return self._stopped.error if raft is None else raft._loop.fatal  # noqa: SLF001 (not for applications)
 
     @property
     def full_disk(self) -> FullDisk | None:
@@ -228,7 +187,7 @@ class Member:
             return None
         if self.raft is not None:  # a failed engine takes a moment to end
             return FullDisk() if is_disk_full(self.error) else None
-        return self._full_disk
+        return self._stopped.full_disk
 
     @property
     def is_over_quota(self) -> bool:
@@ -243,35 +202,20 @@ class Member:
         return str(error) or type(error).__name__
 
     @property
-    def alarms(self) -> tuple[Alarm, ...]:
-        own_alarms = []
-        if bootstrap.waits_to_join(self.identity):
-            own_alarms.append(self._not_added())
-        elif self.first.alarm is not None and self.bootstrap_state is not BootstrapState.STARTED:
-            own_alarms.append(self.first.alarm)
-        if self._rebuild_alarm is not None:
-            own_alarms.append(self._rebuild_alarm)
-        return (*own_alarms, *self._replaced.alarms(), *self._copy.alarms())
+    def last_metrics(self) -> RaftMetrics | None:
+        """The last metrics of a stopped engine."""
+        return self._stopped.metrics
 
     @property
-    def directory_alarms(self) -> tuple[Alarm, ...]:
-        """The alarm of an empty node whose data seems to be elsewhere.
-
-        It keeps raftctl from admitting the node, but does not by itself exclude the node or fail `open_raft`.
-        """
-        if any(alarm.code == "data_elsewhere" for alarm in self.alarms):
-            return ()  # `FirstMembers` has raised the same alarm, as `self.first.alarm`
-        if not self._data_elsewhere:
-            return ()
-        if self.bootstrap_state is not BootstrapState.BLANK:
-            return ()  # the node is not empty any more
-        return (Alarm("data_elsewhere", self._data_elsewhere, bootstrap.ELSEWHERE_HINT, self.me.node_id),)
-
-    def _not_added(self) -> Alarm:
-        detail = f"this node is empty, and waits to be added to cluster {self.identity.cluster_id}"
-        address = f"{self.me.node_id}={self.address.raft},{self.address.management}"
-        hint = Hint(run("on a node of that cluster", "raftctl member add", address, "--voter"))
-        return Alarm("not_added", detail, hint, self.me.node_id)
+    def alarms(self) -> tuple[Alarm, ...]:
+        own_alarms: list[Alarm] = []
+        if bootstrap.waits_to_join(self.identity):
+            own_alarms.append(self._joined.not_added(self.address))
+        else:
+            own_alarms.extend(self.forming.alarms())
+        if self._stopped.rebuild_alarm is not None:
+            own_alarms.append(self._stopped.rebuild_alarm)
+        return (*own_alarms, *self._fencing.alarms())
 
     # -- the engine --------------------------------------------------------------------------------
 
@@ -308,12 +252,11 @@ class Member:
             if may_pass(error):
                 await self.stay_stopped()
                 await self._note_if_disk_full(error)
-                self._report_failure(error)
-                self._plan_retry()
-            elif on_damage and (damage := self._as_rebuildable_damage(error)) is not None:
-                self._set_rebuild_alarm(damage)
+                self._stopped.report_failure(error)
+                self.retries.plan()
+            elif on_damage and (damage := self._stopped.note_if_rebuildable(error)) is not None:
                 await self.stay_stopped()
-                self._report_damage(damage)
+                self._stopped.report_damage(damage)
             else:
                 raise
 
@@ -325,11 +268,7 @@ class Member:
             NewerFormat: A later version wrote the data.
             StorageFailed: The disk failed.
         """
-        await in_thread(self.data_dir.check_vote)
-        stored = await in_thread(self.data_dir.stored_hard_state)
-        self.last_metrics = RaftMetrics(
-            self.me, ServerState.SHUTDOWN, stored.vote.term, stored.vote, recovery=stored.recovery
-        )
+        await self._stopped.read_metrics(self.me)
         await self._stopped_status.open()
 
     async def hand_over(self) -> None:
@@ -389,20 +328,14 @@ class Member:
                     self._handle_failed_restart(error)
                 raise
             if self.final_failure():
-                await self._note_if_disk_full(self._error)
+                await self._note_if_disk_full(self._stopped.error)
             else:
-                self._cancel_retry()
+                self.retries.cancel()
                 await self._start_unattended()
             return freed
 
     async def _note_if_disk_full(self, error: Exception | None) -> None:
-        """Set `full_disk` after the engine or its start has failed with this error."""
-        if self.raft is not None or self.last_metrics is None or not is_disk_full(error):
-            self._full_disk = None
-            return
-        self._full_disk = self._full_disk or FullDisk()
-        self._full_disk = await in_thread(measure, self.data_dir.path)
-        self.last_metrics = self._full_disk.correct(self.last_metrics)
+        await self._stopped.note_if_disk_full(error if self.raft is None else None)
 
     async def wipe(self, recover_until: LogId, reason: str) -> str:
         """Move log, snapshots and state machine to a directory and return its name. The vote is
@@ -419,19 +352,7 @@ class Member:
             await self._keep_stopped()
             await in_thread(self.data_dir.check_barrier, recover_until)
             retired_to = await in_thread(self.data_dir.wipe, recover_until, reason)
-            self._rebuild_alarm = None
-        if self.last_metrics is not None:
-            self.last_metrics = msgspec.structs.replace(
-                self.last_metrics,
-                recovery=await self._stored_recovery(),
-                last_log=BEFORE_LOG,
-                committed=BEFORE_LOG,
-                applied=BEFORE_LOG,
-                snapshot=BEFORE_LOG,
-                purged=BEFORE_LOG,
-                membership=StoredMembership(),
-                committed_membership=StoredMembership(),
-            )
+            await self._stopped.note_moved_data(is_wiped=True)
         return retired_to
 
     async def restore(self, retired: str) -> str:
@@ -443,9 +364,7 @@ class Member:
         async with self._lock:
             await self._keep_stopped()
             aside = await in_thread(self.data_dir.restore_retired, retired)
-            self._rebuild_alarm = None
-        if self.last_metrics is not None:
-            self.last_metrics = msgspec.structs.replace(self.last_metrics, recovery=await self._stored_recovery())
+            await self._stopped.note_moved_data(is_wiped=False)
         return aside
 
     async def _keep_stopped(self) -> None:
@@ -486,24 +405,15 @@ class Member:
         async with self._lock:
             await self._stop("the data of this node is being replaced")
             try:
-                await in_thread(self.data_dir.start_anew, replace)
-                self._boots.refused_by.clear()  # those peers refused the old incarnation
-                self._boots.displaced_by.clear()
+                await self._fencing.start_anew(replace)
             finally:
-                self._is_boot_named = False
                 await self._start()
-
-    async def _stored_recovery(self) -> Recovery | None:
-        """Return the entry that the node has to recover up to, which is the latest barrier of all
-        wipes.
-        """
-        return (await in_thread(self.data_dir.stored_hard_state)).recovery
 
     async def close(self) -> None:
         """Stop everything and release the directory."""
         self._is_closing = True
-        self.first.cancel()
-        await self._wait_for_forming_restart()
+        self._fencing.close()
+        await self.forming.close()
         async with self._lock:
             self._end_retries()
             await self._stop("the node was shut down")
@@ -525,13 +435,13 @@ class Member:
     async def _start(self) -> None:
         """Start the engine unless it runs. The caller holds the lock.
 
-        A failed start always raises. If a restart finds damage that a rebuild repairs, it also sets `_rebuild_alarm`.
+        A failed start always raises. If a restart finds damage that a rebuild repairs, it also raises the alarm `cannot_start`.
         """
         if self.raft is not None:
             return
         try:
             async with self._raft_address_released():
-                self._rebuild_alarm = None
+                self._stopped.rebuild_alarm = None
                 await self._start_engine()
         except RaftError as error:
             if may_pass(error):  # the caller may plan a retry
@@ -539,12 +449,12 @@ class Member:
                 raise
             self._end_retries()
             await self._note_if_disk_full(error)
-            if self._is_first_start:  # the caller decides whether the process goes on at all
+            is_first_start = self.last_metrics is None  # no engine has ended, and `stay_stopped` was not called
+            if is_first_start:  # the caller decides whether the process goes on at all
                 raise
-            damage = self._as_rebuildable_damage(error)
+            damage = self._stopped.note_if_rebuildable(error)
             if damage is None:  # the failure is final
                 raise
-            self._set_rebuild_alarm(damage)
             raise damage from error
 
     @contextlib.asynccontextmanager
@@ -558,27 +468,10 @@ class Member:
                 await self._stopped_status.open()
             raise
 
-    @property
-    def _is_first_start(self) -> bool:
-        """Whether no engine has ended in this process yet, and `stay_stopped` was not called. Both set `last_metrics`."""
-        return self.last_metrics is None
-
-    def _as_rebuildable_damage(self, error: RaftError) -> Damaged | None:
-        """Return a copy of `error` whose hint says how to rebuild this node, or None if a rebuild is not the remedy."""
-        if not isinstance(error, Damaged):
-            return None
-        hint = for_stopped_engine(error.hint, self.me.node_id, self.data_dir.path)
-        return None if hint is None else with_hint(error, hint)
-
-    def _set_rebuild_alarm(self, damage: Damaged) -> None:
-        node_id = self.me.node_id
-        detail = f"the engine of node {node_id} cannot start from its files: {damage.detail}"
-        self._rebuild_alarm = Alarm("cannot_start", detail, damage.hint, node_id)
-
     async def _start_engine(self) -> None:
         """Open the stores, and start an engine on them."""
-        await self._name_boot_once()
-        self._data_elsewhere = await self._look_for_data_elsewhere()
+        await self._fencing.name_boot_once()
+        await self.forming.look_for_data_elsewhere()
         moved = await in_thread(read_moved, self.data_dir.path, Files())
         self._moved = {node_id: address.raft for node_id, address in moved.items()}
         await in_thread(self._open_stores)
@@ -595,7 +488,7 @@ class Member:
                 snapshots=self.data_dir.snapshots,
                 state_machine=await self._open_state_machine(),
                 transport=transport,
-                excluded=self._copy.excluded,
+                excluded=self._fencing.copy.excluded,
                 names=lambda: ClusterNames(self.identity.cluster, self.identity.cluster_id),
             )
         except BaseException:
@@ -605,7 +498,7 @@ class Member:
         self.raft = raft
         self._connected_peers = transport.connected_peers
         self.engine_starts += 1
-        self._error = None
+        self._stopped.error = None
         self._end_retries()
         self.started(raft)
         self._start_tasks(raft, moved)
@@ -619,17 +512,6 @@ class Member:
         finally:
             await asyncio.wait([opening])  # a cancelled start must not close the stores under the thread
 
-    async def _name_boot_once(self) -> None:
-        if not self._is_boot_named:
-            await in_thread(self.data_dir.name_boot, secrets.token_hex(8))
-            self._is_boot_named = True
-
-    async def _look_for_data_elsewhere(self) -> str:
-        """Return a sentence that says where the data of a blank node seems to be, or ""."""
-        if self.bootstrap_state is not BootstrapState.BLANK or bootstrap.waits_to_join(self.identity):
-            return ""
-        return await in_thread(self.first.data_elsewhere, is_member=True)
-
     def _new_transport(self) -> TcpTransport:
         return TcpTransport(
             self.identity.cluster,
@@ -638,9 +520,9 @@ class Member:
             self.listen_raft,
             bootstrap=self._answer,
             on_hello=self._on_hello,
-            boots=self._boots,
+            boots=self._fencing.boots,
             kind=self.kind,
-            succession=self._replaced.succession,
+            succession=self._fencing.replaced.succession,
             forwarded=self.forwarded,
             status=self.status,
             copies=self.copies,
@@ -670,11 +552,11 @@ class Member:
         self._tasks.start(replace_lost_snapshots(raft, self.data_dir, self.data_dir.snapshots))
         if moved:
             self._tasks.start(self._commit_moved_addresses(raft, moved))
-        self._tasks.start(note_contacts(raft, self.data_dir, self._ask))
+        self._tasks.start(note_contacts(raft, self.data_dir, self.forming.ask))
         if not self.identity.cluster_id:
-            self._tasks.start(self._join(raft))
+            self._tasks.start(self._joined.adopt_id(raft, lambda: self.raft is raft))
         if self.identity.copied and not self.identity.fenced:
-            self._tasks.start(self._confirm_copy(raft))
+            self._tasks.start(self._fencing.confirm_copy(raft))
 
     async def _commit_moved_addresses(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
         with contextlib.suppress(RaftError):  # if the engine ends, the next start continues this work
@@ -720,8 +602,8 @@ class Member:
         if raft is None:
             return
         await raft.shutdown(reason)
-        self.last_metrics = raft.metrics()
-        self._error = raft._loop.fatal  # noqa: SLF001 (not for applications)
+        self._stopped.metrics = raft.metrics()
+        self._stopped.error = raft._loop.fatal  # noqa: SLF001 (not for applications)
         self.raft = None
 
     async def _watch(self, raft: Raft) -> None:
@@ -731,7 +613,7 @@ class Member:
         if raft.fatal is None:
             return
         if raft.is_rolled_back:  # it ran on an older copy of its data
-            await self._copy.fence(raft, raft.fatal)
+            await self._fencing.copy.fence(raft, raft.fatal)
         if self.raft is None:  # no new engine has taken the place of the failed one
             self.on_failure()
 
@@ -743,10 +625,10 @@ class Member:
             await self._stop(raft.fatal)
             if self._is_closing:
                 return
-            await self._note_if_disk_full(self._error)
+            await self._note_if_disk_full(self._stopped.error)
             await self._stopped_status.open()
-            if may_pass(self._error):
-                self._plan_retry()
+            if may_pass(self._stopped.error):
+                self.retries.plan()
 
     async def _watch_directory(self, raft: Raft) -> None:
         """End the engine when its directory is gone: writes to its open files would be lost."""
@@ -771,27 +653,19 @@ class Member:
         """
         self._tasks.start(self._replace_engine(halted, "its data can be read again"))
 
-    def _plan_retry(self) -> None:
-        """Plan one start after a pause. If that start fails, `_handle_failed_restart` may plan the next."""
-        self._retry = self._tasks.start(self._retry_after(self.pauses.next_s()))
-
-    async def _retry_after(self, pause_s: float) -> None:
-        logger.warning("the engine will try to start again in %g s", pause_s)
-        await asyncio.sleep(pause_s)
-        await self._replace_engine(None, "its disk may work again")
-
     def _end_retries(self) -> None:
         """Let neither a retry nor a purge start the engine."""
-        self._full_disk = None
-        self._cancel_retry()
+        self._stopped.full_disk = None
+        self.retries.cancel()
 
-    def _cancel_retry(self) -> None:
-        """Call off the planned start. The caller holds the lock, so no start is interrupted.
-
-        A retry gets here too, through its own `_start`, and must not cancel itself.
-        """
-        if self._retry is not None and self._retry is not asyncio.current_task():
-            self._retry.cancel()
+    async def _replace_blank_engine(self) -> None:
+        """Replace the engine of a blank member with one whose log has the first configuration."""
+        # A start that is under way may have opened its log before the cluster was formed. The lock waits for that
+        # start, so that its engine is replaced too.
+        async with self._lock:
+            blank_engine = self.raft
+        if blank_engine is not None:
+            await self._replace_engine(blank_engine, "the cluster has just been formed")
 
     async def _replace_engine(self, old: Raft | None, why: str) -> None:
         """Replace the engine `old` with a new one, unless it was stopped or replaced meanwhile.
@@ -823,154 +697,27 @@ class Member:
 
     def _handle_failed_restart(self, error: Exception) -> None:
         if may_pass(error):
-            self._report_failure(error)
-            self._plan_retry()
-        elif self._rebuild_alarm is not None:  # `_start` has found damage
-            self._report_damage(error)
+            self._stopped.report_failure(error)
+            self.retries.plan()
+        elif self._stopped.rebuild_alarm is not None:  # `_start` has found damage
+            self._stopped.report_damage(error)
         else:
-            self._report_failure(error)
+            self._stopped.report_failure(error)
             if self.final_failure():  # None if the error came from `started`, because the new engine then runs
                 self.on_failure()
 
-    # -- reports of a failed start -----------------------------------------------------------------
-
-    def _report_failure(self, error: Exception) -> None:
-        """Log the error, and show the member as failed."""
-        self._log_failed_start(error)
-        self._show_stopped(failure=error)
-
-    def _report_damage(self, damage: Exception) -> None:
-        """Log the damage, and show the member as merely stopped, because `_rebuild_alarm` describes the damage."""
-        self._log_failed_start(damage)
-        self._show_stopped(failure=None)
-
-    def _log_failed_start(self, error: Exception) -> None:
-        name_node(error, self.me.node_id)
-        logger.critical("the engine cannot start: %s", error)
-
-    def _show_stopped(self, *, failure: Exception | None) -> None:
-        """Replace the error and the alarms that the last engine or start has left in the member's status."""
-        assert self.last_metrics is not None, "an engine has ended, or `stay_stopped` has run"
-        self._error = failure
-        alarms = () if failure is None else (failure_alarm(failure),)
-        self.last_metrics = msgspec.structs.replace(self.last_metrics, alarms=alarms)
-
-    # -- fencing -----------------------------------------------------------------------------------
-
-    def _supersede(self, cluster_id: str, why: str) -> None:
-        """Fence this node, because a process at a member's address reports that the cluster with
-        this id has replaced this node's cluster.
-        """
-        if self.identity.fenced or self._is_closing:
-            return
-        if self.raft is not None:
-            self._tasks.start(self._copy.fence(self.raft, why, cluster_id))
-        else:
-            logger.critical("this node is excluded permanently: %s", why)
-            self.data_dir.fence(why, cluster_id)  # before the engine starts
-
-    def _fence(self, why: str) -> None:
-        """Fence this node if its engine runs, as a peer refuses it for running on an older copy of its directory."""
-        if self.identity.fenced or self._is_closing:
-            return
-        if self.raft is not None:
-            self._tasks.start(self._copy.fence(self.raft, why))
-
-    async def _confirm_copy(self, raft: Raft) -> None:
-        with contextlib.suppress(RaftError):  # the engine has ended; the next start asks again
-            await self._copy.confirm(raft, lambda: self.raft is raft)
+    # -- other members -----------------------------------------------------------------------------
 
     async def _answer(self, request: BootstrapRequest) -> BootstrapReply:
-        """Answer a bootstrap request. A query that names its asker also gets what this node knows of the asker.
-
-        That knowledge is the field `recollection` of the reply. There are three cases:
-
-        - The request names no asker, as in the forming of a cluster. The reply adds this node's kind of state machine.
-        - The asker runs on a copied directory, and *claims* the place of the original (`copied_directory`). It takes
-          a recollection for a yes, so it gets one only after its claim is stored on disk.
-        - Any other asker gets the recollection at once.
-        """
-        if not isinstance(request, BootstrapQuery) or request.asker is None:
-            return msgspec.structs.replace(self._responder.answer(request), machine_kind=self.kind.announced)
-        if request.claims is not None:
-            is_claim_stored = await self._starts.let_take_part(request.asker, request.claims)
-            if not is_claim_stored:
-                return self._responder.answer(request)
-        return self._with_recollection(self._responder.answer(request), request.asker)
-
-    def _with_recollection(self, reply: BootstrapReply, asker: PeerId) -> BootstrapReply:
-        """Add what the engine knows of `asker`, and whether it admits the asker. Without an engine, nothing is added."""
-        if self.raft is None:
-            return reply
-        metrics = self.raft.metrics()
-        recollection = self._copy.recollect(asker, metrics)
-        return msgspec.structs.replace(reply, recollection=recollection, admits=admits(metrics, self.raft.config, asker))
-
-    # -- joining -----------------------------------------------------------------------------------
+        """Answer a bootstrap request. A query that names its asker also gets what this node knows of the asker."""
+        reply = self.forming.answer(request)
+        if isinstance(request, BootstrapQuery) and request.asker is not None:
+            return await self._fencing.recollect(reply, request.asker, request.claims)
+        return msgspec.structs.replace(reply, machine_kind=self.kind.announced)
 
     def _on_hello(self, peer: PeerId, cluster_id: str) -> None:
-        """Note the handshake of a peer. A node without a cluster id keeps the peer's id for `_join`."""
-        self._copy.contacted(peer)
-        if cluster_id and not self.identity.cluster_id:
-            self._cluster_ids[peer.node_id] = cluster_id
-
-    async def _join(self, raft: Raft) -> None:
-        """Adopt the id of the cluster whose leader has added this node."""
-        with contextlib.suppress(RaftError):
-            while self.raft is raft and not self.identity.cluster_id:
-                version = raft.version
-                if cluster_id := self._id_of_joined_cluster(raft.metrics()):
-                    async with self._lock:
-                        joined = msgspec.structs.replace(self.identity, cluster_id=cluster_id)
-                        await in_thread(self.data_dir.save_identity, joined)
-                    self._replaced.store()
-                    return
-                await raft.wait_change(version, LATER_S)
-
-    def _id_of_joined_cluster(self, metrics: RaftMetrics) -> str | None:
-        """Return the cluster id that the leader has reported, or None until that leader has added this node."""
-        if metrics.leader is None or not metrics.membership.membership.is_member(self.me):
-            return None
-        return self._cluster_ids.get(metrics.leader)
-
-    # -- bootstrap ---------------------------------------------------------------------------------
-
-    async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Form the cluster with these initial members.
-
-        Raises:
-            InitializeError: A node is unreachable, or refuses the request.
-        """
-        members = {node_id: self.tls.secured(address) for node_id, address in members.items()}
-        await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self.first.data_elsewhere)
-        await self._wait_for_forming_restart()
-
-    async def abort_init(self) -> list[NodeId]:
-        """Discard a preparation that was never started, and return the members that did not answer.
-
-        Raises:
-            InitializeError: The cluster has already started.
-        """
-        return await bootstrap.abort(self.identity.cluster, self.identity, self._ask)
-
-    async def identify(self, node_id: NodeId, address: str) -> PeerId:
-        """Return the peer that answers at this raft address, with its incarnation.
-
-        Raises:
-            InitializeError: A node is unreachable, or refuses the request.
-        """
-        return await bootstrap.identify(self.identity.cluster, self.identity.cluster_id, node_id, address, self._ask)
-
-    async def settled(self) -> None:
-        """Return when the cluster is formed, or is found to have started without this node."""
-        await self.first.settled.wait()
-
-    async def _ask(self, address: str, request: BootstrapRequest) -> BootstrapReply:
-        """Send a bootstrap request. The reply of a node with another kind of state machine becomes a refusal."""
-        if address == self.address.raft:
-            return self._responder.answer(request)
-        reply = await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self.tls)
-        return msgspec.structs.replace(reply, error=reply.error or self.kind.why_refused(reply.machine_kind))
+        self._fencing.copy.contacted(peer)
+        self._joined.note_hello(peer, cluster_id)
 
     def raft_address_of(self, node_id: NodeId, address: NodeAddress) -> str:
         """Return where a member listens. That may differ from its `address` in the configuration."""
@@ -991,23 +738,4 @@ class Member:
             incarnation=self.me.incarnation,
             digest_at=digest_at,
         )
-        return await member_status(raft_address, hello, ASK_TIMEOUT_S, self.tls, node_id)
-
-    def _on_start_request(self) -> None:
-        self._forming_restart = self._tasks.start(self._restart_after_forming())
-        self.first.start_requested.set()
-
-    async def _restart_after_forming(self) -> None:
-        """Replace the engine of a blank member with one whose log has the first configuration."""
-        await asyncio.sleep(REPLY_FLUSH_S)
-        # A start that is under way may have opened its log before the cluster was formed. The lock waits for that
-        # start, so that its engine is replaced too.
-        async with self._lock:
-            blank_engine = self.raft
-        if blank_engine is not None:
-            await self._replace_engine(blank_engine, "the cluster has just been formed")
-
-    async def _wait_for_forming_restart(self) -> None:
-        """Return when the engine runs with the first configuration."""
-        if self._forming_restart is not None:
-            await asyncio.shield(self._forming_restart)
+        return await member_status(raft_address, hello, STATUS_TIMEOUT_S, self.tls, node_id)

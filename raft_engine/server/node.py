@@ -295,7 +295,7 @@ class Node:
                 node.node_id,
             )
         elif config.bootstrap is not None:
-            node.member.first.begin(config.bootstrap)  # form the cluster with its first members
+            node.member.forming.first.begin(config.bootstrap)  # form the cluster with its first members
         return node
 
     async def run(self, on_end: Callable[[], None] = lambda: None) -> None:
@@ -567,7 +567,7 @@ class Node:
             *self._certificates.alarms,
             *self._tokens.alarms,
             *self.member.alarms,
-            *self.member.directory_alarms,
+            *self.member.forming.directory_alarms(),
             *self.audit.alarms,
             *(self.scrub.alarms() if self.scrub is not None else ()),
             *(self._file.alarms if self._file is not None else ()),

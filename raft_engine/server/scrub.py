@@ -598,7 +598,7 @@ class Scrub:
     async def _examine(self, member: Member) -> None:
         while True:
             await self.damage.in_doubt.wait()
-            await asyncio.sleep(member.pauses.next_s())
+            await asyncio.sleep(member.retries.pauses.next_s())
             with suppress(Exception):  # an application's state machine may raise anything; the finding then stays
                 await self._examine_once(member)
 

@@ -189,7 +189,7 @@ class ApplicationHost(Host):
             node.tls,
             is_closed=lambda: handle.is_closed,
             no_leader=handle.no_leader,
-            is_being_admitted=lambda: node.member.first.is_being_admitted(node.config.bootstrap or {}),
+            is_being_admitted=lambda: node.member.forming.first.is_being_admitted(node.config.bootstrap or {}),
         )
         return handle
 

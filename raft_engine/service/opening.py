@@ -213,7 +213,7 @@ def _refuse_if_data_is_elsewhere(host: ApplicationHost, data_dir: Path) -> None:
 
 async def _wait_for_cluster(node: Node, members: Mapping[NodeId, NodeAddress], wait_s: float | None) -> None:
     """Return when the cluster is formed, or after `wait_s`. Log a warning if the first, silent wait is not enough."""
-    settled = asyncio.ensure_future(node.member.settled())
+    settled = asyncio.ensure_future(node.member.forming.settled())
     try:
         if wait_s == 0:
             return

@@ -289,6 +289,8 @@ class FakeNode:
 
     def __init__(self) -> None:
         self.member = self
+        self.forming = self
+        self.retries = self
         self.pauses = Pauses()
         self.early_copy = NoEarlyCopy()
         self.bootstrap_state = BootstrapState.STARTED

@@ -18,7 +18,7 @@ def form(world, voters):
     if world.way == "foreign":
         world.foreign = foreign = world.make_machine("billing", 1)
         foreign.start()
-        foreign.call(lambda node: node.member.init({1: node.advertised}), 5.0)
+        foreign.call(lambda node: node.member.forming.init({1: node.advertised}), 5.0)
     nodes = NODE_IDS[:voters]
     for node in nodes:
         world.machine(node).start()

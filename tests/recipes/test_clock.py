@@ -66,7 +66,7 @@ async def test_a_class_that_serve_runs_has_the_alarm_too(tmp_path, monkeypatch):
     host = ServedHost(f"{__name__}:Timed")
     node = await Node.open(load_node_config(Files(tmp_path, bootstrap=True).path(1)), host)
     try:
-        await node.member.settled()
+        await node.member.forming.settled()
         assert host.alarms(()) == ()
         await host.handle.client_write(Timed.encode("now", {}, now_ms=FUTURE_MS), forward=True, timeout_s=120)
         assert [alarm.code for alarm in host.alarms(())] == ["time_ahead"]

@@ -28,7 +28,7 @@ class Cluster:
         for number in numbers or self.files.addresses:
             self.nodes[number] = await self.files.open(number)
         for node in self.nodes.values():
-            await node.member.settled()  # forming the cluster restarts each engine
+            await node.member.forming.settled()  # forming the cluster restarts each engine
 
     async def stop(self, *numbers):
         for number in numbers or [*self.nodes]:

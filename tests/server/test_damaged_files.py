@@ -29,7 +29,7 @@ def files(tmp_path) -> Files:
 
 
 async def write(node: Node) -> None:
-    await node.member.settled()
+    await node.member.forming.settled()
     await node.raft.wait().state(ServerState.LEADER)
     for _ in range(5):
         await node.raft.barrier()
@@ -163,7 +163,7 @@ async def test_a_check_of_the_log_reads_the_disk_and_leaves_the_engine_running(f
 async def test_an_empty_member_reports_its_data_next_door_unless_that_is_marked_as_lost(tmp_path, name, is_raised):
     files = Files(tmp_path, 3, bootstrap=True)
     async with running(files, 1, 2, 3) as nodes:
-        await asyncio.gather(*(node.member.settled() for node in nodes))
+        await asyncio.gather(*(node.member.forming.settled() for node in nodes))
     files.directory(3).rename(files.directory(3).with_name(name))
     async with running(files, 3) as (node,):
         assert ("data_elsewhere" in [alarm.code for alarm in node.alarms]) is is_raised

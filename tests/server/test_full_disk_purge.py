@@ -113,9 +113,9 @@ async def test_the_purge_outlasts_its_request_and_ends_at_the_index(app):
 
 
 async def test_an_engine_that_fails_after_a_purge_starts_again_after_the_shortest_pause(app):
-    app.node.member.pauses.next_s()
+    app.node.member.retries.pauses.next_s()
     await app.purge()
-    assert app.node.member.pauses.next_s() == retries.PAUSE_MIN_S
+    assert app.node.member.retries.pauses.next_s() == retries.PAUSE_MIN_S
 
 
 @pytest.mark.parametrize("body", [{}, {"keep_log": True}])
@@ -147,7 +147,7 @@ async def test_a_node_without_a_snapshot_keeps_its_log_and_starts(unsnapshotted)
 
 async def test_a_node_that_still_cannot_start_says_what_it_lacks_and_keeps_trying(app, monkeypatch):
     await app.fail()
-    monkeypatch.setattr(app.node.member.pauses, "next_s", lambda: 0.02)
+    monkeypatch.setattr(app.node.member.retries.pauses, "next_s", lambda: 0.02)
     with monkeypatch.context() as patch:
         keep_disk_full(app, patch)
         assert "60.0 MiB" in (await app.purge())["hint"]

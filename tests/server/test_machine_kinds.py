@@ -113,7 +113,7 @@ async def running(files, machine, node_id=1, *, host=None, reports_kind=True):
 async def fill(files, machine, writes, *, is_purged=False):
     """Give node 1 a cluster of its own with these writes. A replicated class writes by itself."""
     async with running(files, machine) as node:
-        await node.member.init({1: files.addresses[1]})
+        await node.member.forming.init({1: files.addresses[1]})
         await until(lambda: node.raft.is_leader)
         for data in writes:
             await node.raft.client_write(data)
@@ -282,7 +282,7 @@ async def test_two_kinds_form_no_cluster(tmp_path):
     files = Files(tmp_path, 2)
     async with running(files, "disk") as first, running(files, Counter, 2):
         with pytest.raises(InitializeError, match="same state machine"):
-            await first.member.init(files.addresses)
+            await first.member.forming.init(files.addresses)
 
 
 @pytest.mark.parametrize("is_wiped", [False, True], ids=["blank", "wiped"])
@@ -301,7 +301,7 @@ async def test_an_empty_node_of_another_kind_gets_no_log(tmp_path, caplog, own, 
             await leader.raft.trigger.allow_next_revert(2)
         async with running(files, other, 2) as node:
             with pytest.raises(InitializeError, match="same state machine"):
-                await leader.member.identify(2, node.advertised.raft)
+                await leader.member.forming.identify(2, node.advertised.raft)
             if not is_wiped:
                 await add(leader, node)
             await until(lambda: "same state machine" in caplog.text)

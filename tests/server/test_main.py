@@ -50,7 +50,7 @@ async def client(files):
 
 
 async def lead(node: Node, files: Files) -> None:
-    await node.member.init(files.addresses)
+    await node.member.forming.init(files.addresses)
     await node.raft.wait().state(ServerState.LEADER)
 
 
@@ -69,7 +69,7 @@ def after(log_id: LogId) -> LogId:
 async def until_started(*nodes: Node) -> None:
     async with asyncio.timeout(120):
         for node in nodes:
-            await node.member.settled()
+            await node.member.forming.settled()
             await node.raft.wait().leader()
 
 
@@ -110,14 +110,14 @@ async def test_a_release_whose_link_was_turned_begins_no_new_cluster(tmp_path):
     (tmp_path / "current").unlink()
     (tmp_path / "current").symlink_to("2")
     async with running(files, 1) as (node,):
-        await node.member.settled()
+        await node.member.forming.settled()
         assert node.member.bootstrap_state is BootstrapState.BLANK
         (alarm,) = node.alarms
         assert alarm.code == "data_elsewhere"
         assert f"{tmp_path}/1/data/n1 holds" in alarm.detail
         assert "the link or the mount" in alarm.hint
         with pytest.raises(InitializeError, match="holds data"):
-            await node.member.init(files.addresses)
+            await node.member.forming.init(files.addresses)
     (tmp_path / "1" / "data").rename(tmp_path / "2" / "data-1")
     shutil.rmtree(tmp_path / "2" / "data")
     (tmp_path / "2" / "data-1").rename(tmp_path / "2" / "data")
@@ -285,7 +285,7 @@ async def test_stopping_and_starting_twice_changes_nothing(files):
 async def test_a_failing_engine_leaves_the_endpoint_up_with_the_reason(files, client, monkeypatch):
     monkeypatch.setattr("raft_engine.lifecycle.retries.PAUSE_MIN_S", 3600)
     async with running(files, 1) as (node,):
-        await node.member.init(files.addresses)
+        await node.member.forming.init(files.addresses)
         engine = await node.raft.wait().state(ServerState.LEADER)
         assert engine.fatal is None
         raft = node.raft

@@ -38,7 +38,7 @@ def short_pauses(monkeypatch):
 @pytest.fixture
 async def node(tmp_path):
     async with running(Files(tmp_path, bootstrap=True), 1) as (node,):
-        await node.member.settled()
+        await node.member.forming.settled()
         await until(lambda: node.raft and node.raft.is_leader)
         await node.raft.barrier()
         yield node
@@ -169,11 +169,11 @@ async def test_an_engine_that_starts_while_its_cluster_is_formed_gets_the_first_
 
     async with running(files, 1) as (node,):
         await node.stop_raft()
-        monkeypatch.setattr("raft_engine.lifecycle.member.REPLY_FLUSH_S", 0)
+        monkeypatch.setattr("raft_engine.lifecycle.forming.REPLY_FLUSH_S", 0)
         monkeypatch.setattr(Raft, "start", start_late)
         starting = asyncio.create_task(node.start_raft())
         await has_opened_log.wait()
-        await asyncio.gather(starting, node.member.init(files.addresses))
+        await asyncio.gather(starting, node.member.forming.init(files.addresses))
         assert node.raft.voter_ids == [1]
 
 

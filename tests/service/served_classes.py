@@ -35,7 +35,7 @@ def run_once(path, option=None, *, forms=True):
         node = await Node.open(config, KeyValueHost() if choice is None else ServedHost(*choice))
         try:
             if forms and not node.raft.metrics().membership.membership.nodes:
-                await node.member.init({config.node_id: config.advertise})
+                await node.member.forming.init({config.node_id: config.advertise})
                 await node.raft.wait().metrics(lambda now: now.committed.index > 0, "the first entry")
         finally:
             await node.close()

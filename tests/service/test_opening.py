@@ -113,7 +113,10 @@ def test_a_node_that_is_refused_as_an_older_copy_knows_it(tmp_path):
     address = NodeAddress("127.0.0.1:1", "")
     member = Member(data_dir, CONFIG, listen_raft=address.raft, address=address, make_state_machine=Words)
     assert () == member.alarms
-    member._boots.refused_by |= {peer(3): "n3 takes no messages: older copy", peer(2): "n2 takes no messages: older copy"}
+    member._fencing.boots.refused_by |= {
+        peer(3): "n3 takes no messages: older copy",
+        peer(2): "n2 takes no messages: older copy",
+    }
     (alarm,) = member.alarms
     assert ("older_copy", 1, "n2 takes no messages: older copy") == (alarm.code, alarm.node, alarm.detail)
     assert alarm.hint.startswith("stop this node and restore the directory that it last ran on; ")

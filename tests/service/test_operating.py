@@ -123,7 +123,7 @@ async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(started,
 
 async def test_members_tell_each_other_their_status_without_an_endpoint(tmp_path, http, monkeypatch):
     monkeypatch.setattr("raft_engine.management.routes.cluster_status.MEMBER_ANSWERS_WITHIN_S", 60)
-    monkeypatch.setattr("raft_engine.lifecycle.member.ASK_TIMEOUT_S", 60)
+    monkeypatch.setattr("raft_engine.lifecycle.member.STATUS_TIMEOUT_S", 60)
     services = Services(tmp_path)
     await asyncio.gather(services.start(1, 2), services.start(3, management=None))
     await services.leader()

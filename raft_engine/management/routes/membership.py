@@ -47,7 +47,7 @@ async def add_learner(call: Call, body: schema.LearnerRequest) -> Reply:
     node_id = NodeId(body.id)
     address = call.context.node.tls.secured(NodeAddress(body.raft, body.management))
     raft = _leading(call)
-    peer = await call.context.node.member.identify(node_id, body.raft)
+    peer = await call.context.node.member.forming.identify(node_id, body.raft)
     _check_not_a_lost_voter(call, peer)
     outcome = await raft.change_membership(
         add_learners={peer: address}, blocking=body.blocking, wait_s=call.wait_s, expect=call.expect

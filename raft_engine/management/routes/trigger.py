@@ -65,7 +65,7 @@ async def snapshot(call: Call, body: schema.SnapshotRequest) -> Reply:
     codes=("no_snapshot", "beyond_snapshot", "storage_failed", *ANY_NODE),
 )
 async def purge_log(call: Call, body: schema.PurgeLogRequest) -> Reply:
-    call.context.node.member.pauses.reset()  # an engine that fails during the purge finds its space at the next start
+    call.context.node.member.retries.pauses.reset()  # an engine that fails during the purge finds its space at the next start
     try:
         trigger = call.context.raft().trigger
         outcome = await trigger.purge_log(LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect)
@@ -147,10 +147,10 @@ async def init(call: Call, body: schema.InitRequest) -> Reply:
     async with context.lifecycle_lock:
         context.check_expectation(body.expect)
         if body.abort:
-            silent = await context.node.member.abort_init()
+            silent = await context.node.member.forming.abort_init()
             aborted = TriggerOutcome(changed=True, observed=True, detail=_abort_detail(silent))
             return acted(call, "init", {"abort": True}, aborted)
-        await context.node.member.init(members)
+        await context.node.member.forming.init(members)
     has_leader = await context.wait_until(lambda metrics: metrics.leader is not None, call.wait_s)
     detail = "the cluster has a leader" if has_leader else "the cluster is initialised; no leader is known yet"
     requested: dict[str, object] = {"members": sorted(members)}
