@@ -14,7 +14,7 @@ A wipe has these steps, and the next start completes an interrupted wipe:
 An undo also stores its plan first, as `restore.json`, and is completed in the same way.
 
 Retired data can be restored only for the wipe that the node is recovering from. That data is
-identified by the generation of its log. Two generations are stored beside the vote (`_Stored`): that of the *current*
+identified by the generation of its log. Two generations are stored beside the vote (`Stored`): that of the *current*
 log, and that of the *restorable* log.
 
                       log in place                 current   restorable
@@ -23,51 +23,48 @@ log, and that of the *restorable* log.
     after its undo    the first log, renamed C     C         none
 
 The fields of the plans are explained in `wipe_plans.py`. A plan's `retired` is the name of a directory.
-Version 0.1.0 wrote no generations, so its plans and logs get theirs when they are found.
+Version 0.1.0 wrote no generations, so its plans and logs get theirs when they are found (`wipe_migration.py`).
 Described in docs/rejoin.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 
 from raft_engine.errors import StorageError, WouldLose
+from raft_engine.storage.directory.wipe_migration import (
+    add_generations_after_old_wipe,
+    load_and_upgrade_restore_plan,
+    load_and_upgrade_wipe_plan,
+)
 from raft_engine.storage.directory.wipe_plans import (
     PARTS,
     RESTORE_NAME,
-    RETIRED_PATTERN,
     WIPE_NAME,
     Restore,
     Wipe,
-    age_of,
     is_name,
     load_plan,
     new_name,
     notes_in,
 )
+from raft_engine.storage.directory.wipe_state import NOTHING_RESTORABLE, UNNAMED, Stored, has_log, read_stored, save_stored
 from raft_engine.storage.files import Files, disk_errors, make_directory, sync_directories, unlink_if_present
 from raft_engine.storage.generations import (
     NOTE_NAME,
     belongs,
-    ensure_generation,
     new_generation,
     read_generation,
-    save_generations,
     write_generation,
 )
 from raft_engine.storage.hard_state import (
     REASON_CHARACTERS_MAX,
-    Generations,
-    HardStateFile,
-    read_generations,
-    read_hard_state,
 )
-from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SegmentLog
 from raft_engine.storage.log_reading import last_log_id, read_marks
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot_metas, received_path
@@ -75,23 +72,8 @@ from raft_engine.types.hard_state import Recovery
 from raft_engine.types.log_id import BEFORE_LOG, LogId, entry_text
 from raft_engine.types.snapshot import NO_SNAPSHOT
 
-_UNNAMED: Final = ""
-"""The generation of a log that has not been given one: it was never wiped, or only by version 0.1.0."""
-_NOTHING_RESTORABLE: Final = ""
-"""The restorable generation while no log may be restored."""
 _NO_BARRIER_YET: Final = Recovery(BEFORE_LOG, "")
 """The marker in a new plan if the node has none. `_run_wipe` replaces it before the plan is stored."""
-
-
-class _Stored(NamedTuple):
-    """What is stored beside the vote: the recovery marker, and the two generations."""
-
-    marker: Recovery | None
-    current: str
-    restorable: str
-
-    def as_generations(self) -> Generations:
-        return Generations(generation=self.current, retired=self.restorable)
 
 
 class _Restorable(NamedTuple):
@@ -102,7 +84,7 @@ class _Restorable(NamedTuple):
 
 
 class _BeforeWipe(NamedTuple):
-    """The part of `_Stored` that an undo puts back."""
+    """The part of `Stored` that an undo puts back."""
 
     marker: Recovery | None
     restorable: str
@@ -149,7 +131,7 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
         StorageFailed: The disk failed.
     """
     with disk_errors("wiping", path):
-        interrupted = _load_and_upgrade_wipe_plan(path, files)
+        interrupted = load_and_upgrade_wipe_plan(path, files)
         if interrupted is not None:
             return _run_wipe(path, interrupted, recover_until, reason, files)
         finish_interrupted(path, files)  # an undo may have been interrupted instead
@@ -177,7 +159,7 @@ def restore(path: Path, name: str, files: Files) -> str:
         if interrupted is not None and interrupted.retired == name:
             return interrupted.aside  # the requested undo is the one that has just been completed
         _check_holds_a_log(path, name, files)
-        stored = _read_stored(path, files)
+        stored = read_stored(path, files)
         _check_may_be_undone(path, name, stored, files)
         before_wipe = _state_before_wipe(path, name, stored, files)
         parts = tuple(part for part in PARTS if files.exists(path / name / part))
@@ -202,16 +184,13 @@ def finish_interrupted(path: Path, files: Files) -> None:
         StorageFailed: The disk failed.
     """
     with disk_errors("finishing an interrupted wipe", path):
-        wipe_plan = _load_and_upgrade_wipe_plan(path, files)
+        wipe_plan = load_and_upgrade_wipe_plan(path, files)
         if wipe_plan is not None:
             _finish_wipe(path, wipe_plan, files)
-        restore_plan = load_plan(path / RESTORE_NAME, Restore, files)
+        restore_plan = load_and_upgrade_restore_plan(path, files)
         if restore_plan is not None:
-            if restore_plan.generation == _UNNAMED:  # a version without generations began the undo
-                restore_plan = msgspec.structs.replace(restore_plan, generation=new_generation(files))
-                files.replace(path / RESTORE_NAME, msgspec.json.encode(restore_plan))
             _finish_restore(path, restore_plan, files)
-        _add_generations_after_old_wipe(path, files)
+        add_generations_after_old_wipe(path, files)
 
 
 # --- the steps of a wipe --------------------------------------------------------------------------
@@ -219,8 +198,8 @@ def finish_interrupted(path: Path, files: Files) -> None:
 
 def _last_wipe_if_still_empty(path: Path, files: Files) -> Wipe | None:
     """Return the note of the wipe that began the current log, or None if the node has received anything since."""
-    stored = _read_stored(path, files)
-    if stored.marker is None or stored.current == _UNNAMED or files.names(path / SNAPSHOT_DIRECTORY):
+    stored = read_stored(path, files)
+    if stored.marker is None or stored.current == UNNAMED or files.names(path / SNAPSHOT_DIRECTORY):
         return None
     with suppress(StorageError, FileNotFoundError):
         if last_log_id(path, files) == BEFORE_LOG and read_generation(path, files) == stored.current:
@@ -230,7 +209,7 @@ def _last_wipe_if_still_empty(path: Path, files: Files) -> Wipe | None:
 
 def _new_wipe(path: Path, files: Files) -> Wipe:
     """Return the plan of a wipe, with all that an undo needs. `_run_wipe` sets its barrier."""
-    stored = _read_stored(path, files)
+    stored = read_stored(path, files)
     restorable = _choose_restorable(path, stored, files)
     retired_directory = new_name(path, files)
     return Wipe(
@@ -245,7 +224,7 @@ def _new_wipe(path: Path, files: Files) -> Wipe:
     )
 
 
-def _choose_restorable(path: Path, stored: _Stored, files: Files) -> _Restorable:
+def _choose_restorable(path: Path, stored: Stored, files: Files) -> _Restorable:
     """Return which log may be restored after this wipe, and which after its undo.
 
     If B is the current generation and A the restorable one:
@@ -256,12 +235,12 @@ def _choose_restorable(path: Path, stored: _Stored, files: Files) -> _Restorable
         another log, or none     none             A
     """
     if not files.exists(path / LOG_DIRECTORY):
-        return _Restorable(after_wipe=_NOTHING_RESTORABLE, after_undo=stored.restorable)
+        return _Restorable(after_wipe=NOTHING_RESTORABLE, after_undo=stored.restorable)
     in_place = read_generation(path, files)
     if not belongs(in_place, stored.as_generations()):
         # This log is neither the current nor the restorable one, so it may lack acknowledged entries.
-        return _Restorable(after_wipe=_NOTHING_RESTORABLE, after_undo=stored.restorable)
-    if in_place == _UNNAMED:  # the first wipe, in which `_name_old_log` gives the log this new generation
+        return _Restorable(after_wipe=NOTHING_RESTORABLE, after_undo=stored.restorable)
+    if in_place == UNNAMED:  # the first wipe, in which `_name_old_log` gives the log this new generation
         return _Restorable(after_wipe=new_generation(files), after_undo=stored.restorable)
     was_moved_back_by_hand = in_place == stored.restorable
     if was_moved_back_by_hand:
@@ -281,10 +260,10 @@ def _run_wipe(path: Path, plan: Wipe, recover_until: LogId, reason: str, files: 
 def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
     retired_path = path / plan.retired
-    after_wipe = _Stored(marker=plan.recovery, current=plan.generation, restorable=plan.retires)
+    after_wipe = Stored(marker=plan.recovery, current=plan.generation, restorable=plan.retires)
     # The old log is named first, so that it matches as soon as its generation is stored beside the vote.
     _name_old_log(path, retired_path, after_wipe, files)
-    _save_stored(path, after_wipe, files)
+    save_stored(path, after_wipe, files)
 
     _move_old_data(path, retired_path, after_wipe, files)
     write_generation(path, after_wipe.current, files)
@@ -295,18 +274,18 @@ def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     files.fsync_dir(path)
 
 
-def _name_old_log(path: Path, retired_path: Path, after_wipe: _Stored, files: Files) -> None:
+def _name_old_log(path: Path, retired_path: Path, after_wipe: Stored, files: Files) -> None:
     """Give the restorable generation to the log that is being retired, wherever that log is by now."""
     was_moved = files.exists(retired_path / LOG_DIRECTORY)
     log_parent = retired_path if was_moved else path
-    if after_wipe.restorable == _NOTHING_RESTORABLE:
+    if after_wipe.restorable == NOTHING_RESTORABLE:
         return
     if _holds_new_log(log_parent, after_wipe, files):
         return  # the wipe is being repeated, and an operator has taken the old log away
     write_generation(log_parent, after_wipe.restorable, files)
 
 
-def _move_old_data(path: Path, retired_path: Path, after_wipe: _Stored, files: Files) -> None:
+def _move_old_data(path: Path, retired_path: Path, after_wipe: Stored, files: Files) -> None:
     """Move each part of the old data that is not yet in `retired_path` there, durably."""
     make_directory(retired_path, files)
     for part in PARTS:
@@ -319,7 +298,7 @@ def _move_old_data(path: Path, retired_path: Path, after_wipe: _Stored, files: F
     files.fsync_dir(path)
 
 
-def _holds_new_log(directory: Path, after_wipe: _Stored, files: Files) -> bool:
+def _holds_new_log(directory: Path, after_wipe: Stored, files: Files) -> bool:
     """Return whether the log in `directory` is the empty one that an earlier attempt at this wipe has begun."""
     return read_generation(directory, files) == after_wipe.current
 
@@ -328,9 +307,9 @@ def _holds_new_log(directory: Path, after_wipe: _Stored, files: Files) -> bool:
 
 
 def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
-    if is_name(name) and files.is_directory(path / name) and _has_log(path / name, files):
+    if is_name(name) and files.is_directory(path / name) and has_log(path / name, files):
         return
-    stored = _read_stored(path, files)
+    stored = read_stored(path, files)
     if _holds_restorable_log(path, stored, files):
         hint = "start the node: it continues with that log, and recovers until it holds the barrier"
         raise StorageError("the retired data was moved back already: its log is in place", path=str(path), hint=hint)
@@ -339,14 +318,14 @@ def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
     raise StorageError(f"{name!r} is not a directory with retired data", path=str(path), hint=hint)
 
 
-def _check_may_be_undone(path: Path, name: str, stored: _Stored, files: Files) -> None:
+def _check_may_be_undone(path: Path, name: str, stored: Stored, files: Files) -> None:
     """Check that the wipe that retired `name` may be undone.
 
     An undo is possible until the node has acknowledged an entry beyond its barrier, and only with
     the data of the last wipe.
     """
     # `stored.restorable` is cleared before the log grows beyond the barrier (`HardStateFile.forbid_restore`).
-    if stored.marker is None or stored.restorable == _NOTHING_RESTORABLE:
+    if stored.marker is None or stored.restorable == NOTHING_RESTORABLE:
         raise WouldLose(
             f"the node has continued since it was wiped ({_end_of_log(path, files)}): entries that it acknowledged would be lost",
             path=str(path),
@@ -377,15 +356,15 @@ def _check_is_complete(retired: Path, files: Files) -> None:
         raise StorageError(message, path=str(retired), hint="put the snapshots back into the retired directory")
 
 
-def _find_restorable_directory(path: Path, stored: _Stored, files: Files) -> str | None:
+def _find_restorable_directory(path: Path, stored: Stored, files: Files) -> str | None:
     for name in files.names(path):
         if files.is_directory(path / name) and _holds_restorable_log(path / name, stored, files):
             return name
     return None
 
 
-def _holds_restorable_log(directory: Path, stored: _Stored, files: Files) -> bool:
-    return stored.restorable != _NOTHING_RESTORABLE and read_generation(directory, files) == stored.restorable
+def _holds_restorable_log(directory: Path, stored: Stored, files: Files) -> bool:
+    return stored.restorable != NOTHING_RESTORABLE and read_generation(directory, files) == stored.restorable
 
 
 def _end_of_log(path: Path, files: Files) -> str:
@@ -394,18 +373,18 @@ def _end_of_log(path: Path, files: Files) -> str:
     return "its log cannot be read"
 
 
-def _state_before_wipe(path: Path, name: str, stored: _Stored, files: Files) -> _BeforeWipe:
+def _state_before_wipe(path: Path, name: str, stored: Stored, files: Files) -> _BeforeWipe:
     """Return the state before the wipe that moved the restorable log to `name`.
 
     That state is unknown if the wipe's note is missing, or names another marker than the stored one.
     The undo then keeps the stored marker, so that the node goes on recovering.
     """
     # A note's `retires` is the generation of the log that its wipe has moved. A note of version 0.1.0 names none.
-    generations_of_log = {stored.restorable, _UNNAMED}
+    generations_of_log = {stored.restorable, UNNAMED}
     notes_of_wipe = (note for note in notes_in(path, files) if note.retired == name and note.retires in generations_of_log)
     note = next(notes_of_wipe, None)
     if note is None or note.recovery != stored.marker:
-        return _BeforeWipe(marker=stored.marker, restorable=_NOTHING_RESTORABLE)
+        return _BeforeWipe(marker=stored.marker, restorable=NOTHING_RESTORABLE)
     return _BeforeWipe(marker=note.before, restorable=note.retired_before)
 
 
@@ -418,8 +397,8 @@ def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
             files.rename(retired_path / part, path / part)
     sync_directories(files, retired_path, path)
     write_generation(path, plan.generation, files)
-    after_undo = _Stored(marker=plan.recovery, current=plan.generation, restorable=plan.retired_before)
-    _save_stored(path, after_undo, files)
+    after_undo = Stored(marker=plan.recovery, current=plan.generation, restorable=plan.retired_before)
+    save_stored(path, after_undo, files)
     for name in (NOTE_NAME, WIPE_NAME):  # the second is the name of the note in version 0.1.0
         unlink_if_present(files, retired_path / name)
     if files.exists(retired_path) and not files.names(retired_path):
@@ -434,7 +413,7 @@ def _set_current_data_aside(path: Path, plan: Restore, files: Files) -> None:
     aside = path / plan.aside
     if not files.exists(aside / NOTE_NAME):
         make_directory(aside, files)
-        marker = _read_stored(path, files).marker
+        marker = read_stored(path, files).marker
         note = Wipe(retired=plan.aside, recovery=marker or Recovery(BEFORE_LOG, "undone"), before=marker)
         files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
     for part in PARTS:
@@ -443,98 +422,3 @@ def _set_current_data_aside(path: Path, plan: Restore, files: Files) -> None:
         if not was_restored_before_crash and files.exists(path / part):
             files.rename(path / part, aside / part)
     sync_directories(files, aside, path)  # a name is only reused after its removal is durable
-
-
-# --- plans and logs of version 0.1.0 ----------------------------------------------------------------
-
-
-def _load_and_upgrade_wipe_plan(path: Path, files: Files) -> Wipe | None:
-    """Return the plan of an interrupted wipe, or None. A plan of version 0.1.0 is first upgraded on disk."""
-    plan = load_plan(path / WIPE_NAME, Wipe, files)
-    if plan is None or plan.generation != _UNNAMED:
-        return plan
-    return _upgrade_old_plan(path, plan, files)
-
-
-def _upgrade_old_plan(path: Path, plan: Wipe, files: Files) -> Wipe | None:
-    """Rewrite a plan of version 0.1.0 with generations, and return it. Return None if its wipe is complete.
-
-    That version kept `wipe.json` with the retired data, so the file may have been moved back by hand with
-    that data. It then describes a completed wipe, and is deleted.
-    """
-    stored = _read_stored(path, files)
-    has_retired_directory = files.exists(path / plan.retired)
-    # A wipe stores the marker before it makes the directory, so a marker that is missing by now has been cleared.
-    has_recovered = has_retired_directory and stored.marker is None
-    has_generation = stored.current != _UNNAMED  # only a later version stores one
-    is_wipe_complete = has_recovered or has_generation
-    if not is_wipe_complete:
-        return _rewrite_with_generations(path, plan, stored.marker, files)
-
-    if not has_generation:
-        # The node has recovered under version 0.1.0. A generation makes it refuse the old log that was moved back.
-        save_generations(path, files, generation=new_generation(files))
-    files.unlink(path / WIPE_NAME)
-    files.fsync_dir(path)
-    return None
-
-
-def _rewrite_with_generations(path: Path, plan: Wipe, marker: Recovery | None, files: Files) -> Wipe:
-    """Store and return a plan of version 0.1.0 with generations added. `marker` is the node's recovery marker."""
-    has_log = any(files.exists(directory / LOG_DIRECTORY) for directory in (path / plan.retired, path))
-    restorable = new_generation(files) if has_log else _NOTHING_RESTORABLE
-    recovery = plan.recovery
-    if marker is not None and marker.until > recovery.until:
-        recovery = marker  # the later barrier counts
-    plan = msgspec.structs.replace(plan, recovery=recovery, generation=new_generation(files), retires=restorable)
-    files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
-    return plan
-
-
-def _add_generations_after_old_wipe(path: Path, files: Files) -> None:
-    """After a wipe by version 0.1.0, give generations to the current log and to the log that may be restored."""
-    retired_names = [
-        name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)
-    ]
-    if not retired_names or not _has_log(path, files):
-        return
-    stored = _read_stored(path, files)
-    if stored.current != _UNNAMED:
-        return
-    restorable = _add_generation_to_restorable_log(path, stored.marker, files)
-    save_generations(path, files, generation=ensure_generation(path, files), retired=restorable)
-
-
-def _add_generation_to_restorable_log(path: Path, marker: Recovery | None, files: Files) -> str:
-    """Give a generation to the retired log that may be restored, if there is one. Return the restorable generation.
-
-    It is the log of the newest wipe that set the node's recovery `marker`. It may be restored only
-    if the current log is readable and has no entry beyond that wipe's barrier.
-    """
-    wipes_with_marker = (note for note in notes_in(path, files) if note.recovery == marker)
-    newest = max(wipes_with_marker, key=lambda note: age_of(note.retired), default=None)
-    if newest is None or not _has_log(path / newest.retired, files):
-        return _NOTHING_RESTORABLE
-    with suppress(StorageError):
-        if last_log_id(path, files).index <= newest.recovery.until.index:
-            return ensure_generation(path / newest.retired, files)
-    return _NOTHING_RESTORABLE
-
-
-# --- shared helpers -------------------------------------------------------------------------------
-
-
-def _has_log(directory: Path, files: Files) -> bool:
-    return files.exists(directory / LOG_DIRECTORY / MARKS_NAME)
-
-
-def _read_stored(path: Path, files: Files) -> _Stored:
-    hard_state, _is_whole = read_hard_state(path, files)
-    generations = read_generations(path, files)
-    return _Stored(marker=hard_state.recovery, current=generations.generation, restorable=generations.retired)
-
-
-def _save_stored(path: Path, stored: _Stored, files: Files) -> None:
-    with closing(HardStateFile(path, files)) as hard_state:
-        hard_state.save(msgspec.structs.replace(hard_state.value, recovery=stored.marker), stored.as_generations())
-        hard_state.sync()
