@@ -198,7 +198,7 @@ async def send_copy(member: Member, store: KeyValueStore, hello: CopyHello, stre
             await _check_request(member, hello)
             if not isinstance(store, DiskStore):
                 raise SnapshotDeferred("this node has no database file")
-            held = store.lend_reserved_file(hello.index)
+            held = store.reserved_file.lend(hello.index)
         except RaftError as error:
             stream.answer(Refused(str(error)))
             return
@@ -210,7 +210,7 @@ async def send_copy(member: Member, store: KeyValueStore, hello: CopyHello, stre
             logger.warning("the early copy for node %d is given up: %s", hello.node_id, error)
         finally:
             with suppress(RuntimeError):  # the threads have ended with the node
-                await in_thread(store.return_reserved_file, held)
+                await in_thread(store.reserved_file.give_back, held)
 
 
 async def _check_request(member: Member, hello: CopyHello) -> None:

@@ -72,7 +72,7 @@ class Points:
     def reserved_at(self) -> int:
         """The last entry of the file that the store has reserved for a rebuild, or 0. This does not block."""
         machine = self._state_machine
-        return machine.reserved_at if isinstance(machine, DiskStore) else 0
+        return machine.reserved_file.index if isinstance(machine, DiskStore) else 0
 
     def is_enough_for(self, membership: StoredMembership) -> bool:
         """Return whether a snapshot may be a point. A node that cannot be rejoined keeps a second
@@ -106,10 +106,10 @@ class Points:
         assert isinstance(machine, SendsFile), "it has a file format"
         if isinstance(machine, DiskStore):
             oldest_usable = max(self.purged, membership.log_id)
-            offered = machine.offer_reserved_file(oldest_usable, copy_at)
+            offered = machine.reserved_file.offer(oldest_usable, copy_at)
             if offered is not None:
                 return offered.held.view.last_applied, offered
-            reserved = machine.take_reserved_file(oldest_usable)
+            reserved = machine.reserved_file.take(oldest_usable)
             if reserved is not None:
                 return reserved.view.last_applied, reserved
         return applied, machine.hold_file()
@@ -138,7 +138,7 @@ class Points:
         def check_file(path: Path, last_log_id: LogId) -> None:
             # If the sender has checked the file and every page has arrived intact, it is not checked again.
             if chunk.is_checked and self._pages.are_intact and isinstance(machine, DiskStore):
-                machine.accept_verified_file(path, last_log_id)
+                machine.received_file.accept_verified(path, last_log_id)
             else:
                 machine.check_file(path, last_log_id, progress=progress)
 
@@ -151,7 +151,7 @@ class Points:
         machine = self._state_machine
         if not isinstance(machine, DiskStore) or not isinstance(self._snapshots, SnapshotFiles) or not self._is_empty:
             return 0, False
-        accept = partial(machine.accept_early_copy, digest=proof.digest)
+        accept = partial(machine.received_file.accept_early_copy, digest=proof.digest)
         return self._snapshots.receive_early_copy(meta, proof.file_hash, accept)
 
     @property

@@ -177,7 +177,7 @@ class OwnSpace:
         metrics = self._raft.metrics()
         unneeded: int = metrics.applied.index
         if free_bytes >= LAST_RESORT_BYTES:
-            unneeded = unneeded_upto(metrics, self._store.reserved_at if isinstance(self._store, DiskStore) else 0)
+            unneeded = unneeded_upto(metrics, self._store.reserved_file.index if isinstance(self._store, DiskStore) else 0)
         upto = max((last for last, _ in self._log.sizes()[:-1] if last <= unneeded), default=0)
         if upto:  # a segment that was purged to its end while it was active is removed only by a further purge
             upto = max(upto, metrics.purged.index + 1)

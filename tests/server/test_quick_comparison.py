@@ -11,7 +11,7 @@ from subprocess import PIPE
 import pytest
 
 from raft_engine.common.system import pacer
-from raft_engine.kv.disk import disk_store
+from raft_engine.kv.disk import rebuild_source
 from raft_engine.kv.hashing import OverlappedHash
 from raft_engine.kv.sqlite.database import Pinned
 from raft_engine.management.routes import digest as routes
@@ -93,7 +93,7 @@ async def test_one_sha256_gives_every_node_the_digest_of_the_proof(cluster, monk
 
 
 async def test_an_unprepared_witness_confirms_the_leader_at_the_same_mark(cluster, monkeypatch):
-    monkeypatch.setattr(cluster.nodes[cluster.witness].store, "hash_next_mark", lambda _hashing: None)
+    monkeypatch.setattr(cluster.nodes[cluster.witness].store.source, "hash_next_mark", lambda _hashing: None)
     hashed = count_calls(monkeypatch, OverlappedHash, "hexdigest")
     code, receipt = await cluster.rejoin()
     assert (code, len(hashed)) == (0, 2), receipt
@@ -132,7 +132,7 @@ async def test_the_preparation_of_a_killed_run_holds_for_one_mark_and_expires(cl
         await cluster.prepare(cluster.witness, side, quick=True)
         assert (await cluster.digest_at_new_mark(cluster.witness)).json()["code"] == "digest_not_available"
         assert (await cluster.digest_at_new_mark(cluster.witness)).is_success
-    monkeypatch.setattr(disk_store, "PREPARED_S", 0)
+    monkeypatch.setattr(rebuild_source, "PREPARED_S", 0)
     await cluster.prepare(cluster.witness, "witness", quick=True)
     assert (await cluster.digest_at_new_mark(cluster.witness)).is_success
     assert not cluster.alarms(cluster.witness)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.errors import Damaged
-from raft_engine.kv.disk import disk_store
+from raft_engine.kv.disk import received_file
 from raft_engine.kv.disk.file_transfer import HeldDatabase
 from raft_engine.runtime import snapshot_transfers
 from raft_engine.storage import snapshot_files
@@ -44,9 +44,9 @@ async def test_the_receiver_reads_the_file_again_unless_its_pages_and_the_sender
         return data[:-1] + bytes([data[-1] ^ 1]) if damage == "a flipped bit on the way" else data
 
     cluster, follower = behind
-    checked, read, check = [], HeldDatabase.read, disk_store.check_database
+    checked, read, check = [], HeldDatabase.read, received_file.check_database
     monkeypatch.setattr(HeldDatabase, "read", read_after_the_check)
-    monkeypatch.setattr(disk_store, "check_database", lambda *arguments: checked.append(1) or check(*arguments))
+    monkeypatch.setattr(received_file, "check_database", lambda *arguments: checked.append(1) or check(*arguments))
     if damage == "a deleted row":
         execute(cluster.database(cluster.leader()), "DELETE FROM items WHERE key = ?", b"b")
     findings = cluster.nodes[cluster.leader()].scrub.damage
@@ -69,7 +69,7 @@ async def test_a_second_rejection_is_an_alarm_and_a_pause(behind, monkeypatch):
     monkeypatch.setattr(
         snapshot_transfers.SnapshotTransfers, "_is_paused", lambda *both: paused.append(is_paused(*both)) or paused[-1]
     )
-    monkeypatch.setattr("raft_engine.kv.disk.disk_store.check_database", refuse)
+    monkeypatch.setattr("raft_engine.kv.disk.received_file.check_database", refuse)
     monkeypatch.setattr(snapshot_files, "check_snapshot", refuse)
     await cluster.start(follower)
     await until(lambda: sum(paused) > 2)

@@ -21,13 +21,11 @@ A snapshot or a digest reads a view. Taking a view ends (*freezes*) the current 
 committed that layer, it begins a read transaction, which *pins* the view. A snapshot without data needs no view: the
 thread only syncs the database at that moment (`make_durable`).
 
-For a transfer, the database file is held: it is checkpointed, and a view keeps it unchanged while it is
-verified, hashed and sent.
-
 A read of one key normally runs on the event loop too, because its pages are in the kernel's cache. Once a read
 has had to wait for the disk, `is_slow` tells callers to use a thread, until `QUICK_READS` reads in a row were fast.
 
-`_gate` is the store's lock, which the writing thread shares. `state_files.py` describes the directory.
+`_gate` is the store's lock, which the writing thread shares. `state_files.py` describes the directory. The two ends of a
+rebuild are in `rebuild_source.py` and `received_file.py`.
 """
 
 from __future__ import annotations
@@ -35,10 +33,8 @@ from __future__ import annotations
 import secrets
 import threading
 import time
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -50,16 +46,17 @@ from raft_engine.kv.disk import layer_writer
 from raft_engine.kv.disk.building import build_database
 from raft_engine.kv.disk.conversion import Converted, convert_if_unchecked
 from raft_engine.kv.disk.disk_view import DiskView
-from raft_engine.kv.disk.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
+from raft_engine.kv.disk.file_transfer import COPY_SUFFIX, HeldDatabase
 from raft_engine.kv.disk.layer_writer import WRITE_AFTER_S, Contents, LayerWriter, changes_that_fit
 from raft_engine.kv.disk.listing import Layers, Span, changes_from, counts_after, open_span
 from raft_engine.kv.disk.open_views import OpenViews
-from raft_engine.kv.disk.reserved_file import OfferedFile, ReservedFile
+from raft_engine.kv.disk.rebuild_source import RebuildSource
+from raft_engine.kv.disk.received_file import ReceivedFile
+from raft_engine.kv.disk.reserved_file import ReservedFile
 from raft_engine.kv.disk.salvage import salvage
 from raft_engine.kv.disk.state_files import BUILDING_NAME, StateFiles, numbered_files
 from raft_engine.kv.expiring_rows import ExpiryPage
 from raft_engine.kv.fingerprints import IS_HASH_SLOW
-from raft_engine.kv.hashing import Hashing
 from raft_engine.kv.plain_puts import keys_to_look_up, update_items
 from raft_engine.kv.read_cache import ITEM_BYTES, NOT_CACHED, NotCached
 from raft_engine.kv.sqlite.connections import WHEEL_HINT, damaged_database
@@ -95,8 +92,6 @@ reading a key takes a hundredth of this time.
 """
 QUICK_READS: Final = 1000
 """After this many fast reads in a row, the disk no longer counts as slow."""
-PREPARED_S: Final = 60.0
-"""How long `hash_next_mark` holds. A later mark is not that of the rebuild, whose run may have been killed."""
 FEW_CHANGES: Final = changes_that_fit(1024**3)
 """With more free space than this, even the largest layer of puts fits into the write-ahead log."""
 _PUT_BYTES_MIN: Final = 10
@@ -105,14 +100,6 @@ _QUERIED_CONDITIONS_MIN: Final = MANY_OPERATIONS // 2
 """From this number of conditions on, one query checks them together."""
 _LOOKED_UP_TOGETHER_MIN: Final = 3
 """For fewer keys, a query for each key is as cheap as one query for all."""
-
-
-class _CheckedFile(NamedTuple):
-    """A received file that may be installed. `digest` is None if the check has not computed it."""
-
-    last_log_id: LogId
-    digest: str | None
-    is_by_file_hash: bool = False
 
 
 class _Counts(NamedTuple):
@@ -142,7 +129,13 @@ class _Conditions(NamedTuple):
 
 
 class DiskStore(KeyValueStore, SendsFile):
-    """A database with layers of newer changes."""
+    """A database with layers of newer changes.
+
+    Attributes:
+        source: Serves the rebuild of another node.
+        reserved_file: The file that is kept for such a rebuild.
+        received_file: Checks the file with which this node is rebuilt.
+    """
 
     is_on_disk = True
     file_format = f"{STATE_MACHINE}/{new_format()}"
@@ -170,15 +163,11 @@ class DiskStore(KeyValueStore, SendsFile):
         """
         super().__init__()
         self._directory = directory
-        self._cluster_id = cluster_id
         self._state_files = StateFiles(directory, files or Files(), cluster_id)
         self._converts = converts
-        self._reserved_file = ReservedFile()
-        self._views = OpenViews(self._gate, self._state_files, self._reserved_file)
-        self._next_hashing = Hashing.SHA256
-        self._next_hashing_until = 0.0
-        self._checked: _CheckedFile | None = None
-        """The received file that was checked most recently."""
+        self.received_file = ReceivedFile(cluster_id)
+        self.reserved_file = ReservedFile(lambda: None if self.damage else self._writer.now.database)
+        self._views = OpenViews(self._gate, self._state_files, self.reserved_file)
         self._quick_reads = 0
         """The number of reads from the database since one of them last had to wait for the disk."""
         self._per_thread = threading.local()
@@ -195,6 +184,15 @@ class DiskStore(KeyValueStore, SendsFile):
             state_files=self._state_files,
             views=self._views,
             write_after_s=write_after_s,
+        )
+        self.source = RebuildSource(
+            self._writer,
+            views=self._views,
+            state_files=self._state_files,
+            reserved_file=self.reserved_file,
+            digests=self._digests,
+            damage=self.known_damage,
+            check=self.digest_view,
         )
 
     def _converted(self, database: Database) -> Converted:
@@ -270,7 +268,7 @@ class DiskStore(KeyValueStore, SendsFile):
         results = KeyValueStore.apply(self, entries)
         with self._gate:
             if len(self._writer.now.layers[0].items) >= self.changes_max:
-                self._freeze_and_wake(self.last_applied)
+                self._writer.freeze_and_wake(self.last_applied)
         return results
 
     def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
@@ -279,33 +277,18 @@ class DiskStore(KeyValueStore, SendsFile):
         A full layer is frozen even within a batch, because one batch may delete any number of keys.
         """
         if decoded is None and _is_mark(entry):
-            self._apply_mark(entry.log_id)
+            self.source.apply_mark(entry.log_id)
             return None
         result = super()._apply_other(entry, decoded)
         if len(self._writer.now.layers[0].items) >= self.changes_max:
             self._writer.freeze(entry.log_id)
         return result
 
-    def _apply_mark(self, mark: LogId) -> None:
-        """Begin the digest of a mark, in the way that a rebuild may have prepared."""
-        hashing = self._next_hashing if time.monotonic() < self._next_hashing_until else Hashing.SHA256
-        self._next_hashing = Hashing.SHA256
-        if self._reserved_file.is_wanted or Hashing.QUICK in hashing:
-            # A scrub would delay the rebuild's read. Its view would also prevent the checkpoint, and so the early copy.
-            self._writer.after_commit(lambda _database: self._digests.drop_background_reads(before=mark.index))
-        if self._reserved_file.is_wanted:
-            # `keep` starts the digest of the file, which serves as the mark's digest. A transfer needs its SHA-256.
-            self._reserved_file.keep(self._hold_file_at(mark, hashing | Hashing.SHA256))
-        elif hashing is Hashing.NOTHING:
-            self._digests.mark(DiskView(mark, self.known_damage), hashing=hashing)  # this view is never opened
-        else:
-            self._digests.mark(self._view_for_digest(mark), hashing=hashing)
-
     def _fail_batch(self, error: BaseException) -> None:
         """Let the writing thread fail when it reaches the newest layer, which may hold a half-applied entry."""
         failure = error if isinstance(error, RaftError) else Panicked(f"applying entries: {error!r}")
         self._writer.now.layers[0].failure = failure
-        self._freeze_and_wake(self.last_applied)
+        self._writer.freeze_and_wake(self.last_applied)
 
     def yield_to_writers(self, within_s: float, *, are_active: bool) -> None:
         """Wait until the applied entries are in the database, if clients write or the layers are nearly full.
@@ -360,7 +343,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def close(self) -> None:
         self._writer.stop()
-        self._reserved_file.release()
+        self.reserved_file.release()
         self._writer.close_database()
         self._digests.close()
 
@@ -369,7 +352,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def make_durable(self) -> int:
         with self._gate:
             synced = self._writer.after_commit(Database.sync)
-            self._freeze_and_wake(self.last_applied)
+            self._writer.freeze_and_wake(self.last_applied)
         return synced.result()
 
     def hold_file(self) -> HeldDatabase:
@@ -385,92 +368,19 @@ class DiskStore(KeyValueStore, SendsFile):
         if self.damage:
             raise damaged_database(self.damage, self._directory)
         with self._gate:
-            return self._hold_file_at(self.last_applied)
-
-    def _hold_file_at(self, last_applied: LogId, hashing: Hashing = Hashing.SHA256) -> HeldDatabase:
-        """Have the writing thread checkpoint the state at `last_applied` into the file, and take two views of it."""
-        self._reserved_file.release()  # its view would prevent the checkpoint
-        # The checkpoint and both views wait for the commit of the same layer, so they show the same state.
-        checkpoint = self._writer.after_commit(Database.empty_wal_with_retries)
-        hashing_view = self._queue_view(last_applied, checks_structure=True)
-        sending_view = self._queue_view(last_applied)  # keeps the file unchanged while it is sent
-        self._freeze_and_wake(last_applied)
-        held = HeldDatabase(
-            database=self._writer.now.database,
-            view=sending_view,
-            is_in_file=checkpoint,
-            files=self._state_files.files,
-            for_digest=hashing_view,
-            mark=partial(self._digests.mark, hashing=hashing),  # starts the digest of `hashing_view`
-            check=self.digest_view,  # searches this store for damage if the file is rejected
-        )
-        self._views.add_transfer_file(held)
-        return held
-
-    def reserve_file_at_next_mark(self, *, for_early_copy: bool = False) -> None:
-        """Keep the state at the next mark for `take_reserved_file`. This is for the source of a rebuild."""
-        self._reserved_file.is_for_early_copy = for_early_copy
-        self._reserved_file.is_wanted = True
-
-    @property
-    def reserved_at(self) -> int:
-        """The last entry of the reserved file, or 0."""
-        return self._reserved_file.index
-
-    def renew_reserved_file(self, index: int) -> str | None:
-        """Keep the file of an early copy for longer, and return the result of `ReservedFile.renew`."""
-        return None if self.damage else self._reserved_file.renew(self._writer.now.database, index)
-
-    def take_reserved_file(self, at_least: LogId) -> HeldDatabase | None:
-        """Return the reserved file for a transfer, if it is verified and includes the entry `at_least`."""
-        return None if self.damage else self._reserved_file.take(self._writer.now.database, at_least)
-
-    def lend_reserved_file(self, index: int) -> HeldDatabase:
-        """Return the file that is reserved at a mark, for an early copy. `return_reserved_file` must follow.
-
-        Raises:
-            SnapshotDeferred: There is no such file.
-        """
-        return self._reserved_file.lend(index)
-
-    def return_reserved_file(self, held: HeldDatabase) -> None:
-        self._reserved_file.give_back(held)
-
-    def offer_reserved_file(self, at_least: LogId, copy_at: int) -> OfferedFile | None:
-        """Do the same as `take_reserved_file`, for a target that has an early copy up to the entry `copy_at`."""
-        return None if self.damage else self._reserved_file.offer(self._writer.now.database, at_least, copy_at)
-
-    def hash_next_mark(self, hashing: Hashing) -> None:
-        """Choose the hashes of the next mark, which begins a rebuild."""
-        self._next_hashing = hashing
-        self._next_hashing_until = time.monotonic() + PREPARED_S
+            return self.source.hold_file_at(self.last_applied)
 
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
-        digest = check_database(path, last_log_id, progress, self._cluster_id())
-        self._checked = _CheckedFile(last_log_id, digest)
-
-    def accept_verified_file(self, path: Path, last_log_id: LogId) -> None:
-        """Take the place of `check_file` for a file that its sender has checked, and whose pages have arrived intact."""
-        check_identity(path, last_log_id, self._cluster_id())
-        self._checked = _CheckedFile(last_log_id, digest=None)
-
-    def accept_early_copy(self, path: Path, last_log_id: LogId, digest: str) -> None:
-        """Take the place of `check_file` for a file that has the same hash as a checked file with this digest."""
-        check_identity(path, last_log_id, self._cluster_id())
-        self._checked = _CheckedFile(last_log_id, digest, is_by_file_hash=True)
+        self.received_file.check(path, last_log_id, progress)
 
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
         """Install a received file. If this store has checked the file, add a mark for its state, so that
-        the state can be compared with the sender's.
+        the state can be compared with the sender's. The data is read only if its digest is unknown.
         """
         self._replace_by(path)
-        checked = self._checked
-        # There is no such check if, for example, the file was received before a restart.
-        if checked is not None and checked.last_log_id == last_log_id:
-            self._mark_installed_state(checked)
-
-    def _mark_installed_state(self, checked: _CheckedFile) -> None:
-        """Add a mark for a file that was just installed. The data is read only if its digest is unknown."""
+        checked = self.received_file.checked_at(last_log_id)
+        if checked is None:
+            return
         with self._gate:
             if checked.digest:
                 unread_view = DiskView(checked.last_log_id, self.known_damage)  # only tells the mark its entry
@@ -481,13 +391,13 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- scrubbing --------------------------------------------------------------------------------
 
     def _view_for_digest(self, last_applied: LogId) -> DiskView:
-        return self._view(last_applied, checks_structure=True)
+        return self._writer.view(last_applied, checks_structure=True)
 
     def drop_cache(self) -> None:
         """Make everything applied so far durable, and let the next digest read it from the disk. Blocks."""
         with self._gate:
             dropped = self._writer.after_commit(Database.drop_cache)
-            self._freeze_and_wake(self.last_applied)
+            self._writer.freeze_and_wake(self.last_applied)
         dropped.result()
 
     def check_stored(self) -> Digest:
@@ -526,7 +436,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """Write the applied entries, truncate the write-ahead log, and begin to give back free pages. Blocks."""
         with self._gate:
             emptied = self._writer.after_commit(Database.try_empty_wal)
-            self._freeze_and_wake(self.last_applied)
+            self._writer.freeze_and_wake(self.last_applied)
         emptied.result()
 
     def alarms(self, node_id: NodeId) -> tuple[Alarm, ...]:
@@ -807,26 +717,8 @@ class DiskStore(KeyValueStore, SendsFile):
     def spool_directory(self) -> Path | None:
         return self._directory if self._views.is_too_much_held_back(self._writer.now.database) else None
 
-    def _view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
-        view = self._queue_view(last_applied, checks_structure=checks_structure)
-        self._freeze_and_wake(last_applied)
-        return view
-
-    def _freeze_and_wake(self, last_applied: LogId) -> None:
-        """End the newest layer at `last_applied`, and let the writing thread commit it."""
-        self._writer.freeze(last_applied)
-        self._writer.wake()
-
-    def _queue_view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
-        """Return a view that is pinned after the newest layer is committed. The caller must freeze
-        that layer next.
-        """
-        self._writer.check_open()
-        self._writer.check_sound()
-        view = DiskView(last_applied, self.known_damage, checks_structure=checks_structure)
-        self._views.add(view)
-        self._writer.now.layers[0].views.append(weakref.ref(view))
-        return view
+    def _view(self, last_applied: LogId) -> DiskView:
+        return self._writer.view(last_applied)
 
 
 def _is_mark(entry: Entry) -> bool:

@@ -234,6 +234,26 @@ class LayerWriter:
         """Let the thread look at the layers again."""
         self._changed.notify_all()
 
+    def freeze_and_wake(self, applied: LogId) -> None:
+        """End the newest layer with the entry `applied`, and let the thread commit it."""
+        self.freeze(applied)
+        self.wake()
+
+    def view(self, applied: LogId, *, checks_structure: bool = False) -> DiskView:
+        """End the newest layer with the entry `applied`, and return a view that is pinned after its commit."""
+        view = self.queue_view(applied, checks_structure=checks_structure)
+        self.freeze_and_wake(applied)
+        return view
+
+    def queue_view(self, applied: LogId, *, checks_structure: bool = False) -> DiskView:
+        """Do the same as `view`, but leave it to the caller to freeze the layer next."""
+        self.check_open()
+        self.check_sound()
+        view = DiskView(applied, self._store.known_damage, checks_structure=checks_structure)
+        self._views.add(view)
+        self.now.layers[0].views.append(weakref.ref(view))
+        return view
+
     def after_commit(self, job: Callable[[Database], T]) -> Future[T]:
         """Let the thread call `job` when it has committed the newest layer."""
         self.check_open()

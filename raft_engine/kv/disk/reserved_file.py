@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -77,16 +78,20 @@ class OfferedFile(NamedTuple):
 class ReservedFile:
     """At most one held file that no transfer uses yet. Thread-safe.
 
+    Args:
+        sound_database: Returns the store's present database, or None if it is known to be damaged. Only a file
+            of that database is handed over.
+
     Attributes:
         is_wanted: Whether the file should be reserved at the next mark.
-        is_for_early_copy: Whether that file should also be hashed.
         index: The last entry of the file, or 0. The log keeps the later entries. The value stays for `UNUSED_S` after a
             transfer has taken the file, because the core learns of that transfer only later.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, sound_database: Callable[[], Database | None]) -> None:
+        self._sound_database = sound_database
         self.is_wanted = False
-        self.is_for_early_copy = False
+        self._is_for_early_copy = False
         self.index = 0
         self._lock = threading.RLock()
         self._held: HeldDatabase | None = None
@@ -95,6 +100,11 @@ class ReservedFile:
         self._borrowers = 0
         """How many early copies of `_held` are being sent."""
         self._unused_since = 0.0
+
+    def want_at_next_mark(self, *, for_early_copy: bool = False) -> None:
+        """Ask for the file at the next mark. For an early copy, that file is also hashed."""
+        self._is_for_early_copy = for_early_copy
+        self.is_wanted = True
 
     def keep(self, held: HeldDatabase) -> None:
         """Reserve a file in place of any other, and begin to read it."""
@@ -105,7 +115,7 @@ class ReservedFile:
             self.index = held.view.last_applied.index
             self._unused_since = time.monotonic()
             self._borrowers = 0
-            self._hash = _FileHash(held.database, held.is_in_file) if self.is_for_early_copy else None
+            self._hash = _FileHash(held.database, held.is_in_file) if self._is_for_early_copy else None
             if self._hash is not None:
                 held.for_digest.before_rows = self._hash.compute
             held.begin_digest()
@@ -134,7 +144,7 @@ class ReservedFile:
         if is_needless:
             held.close()
 
-    def renew(self, database: Database, index: int) -> str | None:
+    def renew(self, index: int) -> str | None:
         """Keep the file of an early copy for another `UNUSED_S`.
 
         Returns:
@@ -142,17 +152,17 @@ class ReservedFile:
         """
         with self._lock:
             held = self._held
-            if held is None or self._hash is None or held.database is not database or self.index != index:
+            if held is None or self._hash is None or held.database is not self._sound_database() or self.index != index:
                 return None
             self._unused_since = time.monotonic()
             if held.checked_digest:
                 return self._hash.value or None
             return None if held.has_failed_check else ""
 
-    def offer(self, database: Database, at_least: LogId, copy_at: int) -> OfferedFile | None:
+    def offer(self, at_least: LogId, copy_at: int) -> OfferedFile | None:
         """Do the same as `take`, for a target that has an early copy of the state after the entry `copy_at`."""
         with self._lock:
-            held = self._suitable(database, at_least)
+            held = self._suitable(at_least)
             if held is None or held.view.last_applied.index != copy_at:
                 return None
             if self._hash is None or not self._hash.value or not held.checked_digest:
@@ -160,14 +170,16 @@ class ReservedFile:
             self._hand_over()
             return OfferedFile(held, self._hash.size_bytes, FileProof(self._hash.value, held.checked_digest))
 
-    def _suitable(self, database: Database, at_least: LogId) -> HeldDatabase | None:
+    def _suitable(self, at_least: LogId) -> HeldDatabase | None:
         held = self._held
-        return held if held is not None and held.database is database and held.view.last_applied >= at_least else None
+        if held is None or held.database is not self._sound_database():
+            return None
+        return held if held.view.last_applied >= at_least else None
 
-    def take(self, database: Database, at_least: LogId) -> HeldDatabase | None:
-        """Hand over the file, if it is a verified state of `database` that includes the entry `at_least`."""
+    def take(self, at_least: LogId) -> HeldDatabase | None:
+        """Hand over the file, if it is a verified state that includes the entry `at_least`."""
         with self._lock:
-            held = self._suitable(database, at_least)
+            held = self._suitable(at_least)
             if held is None:
                 return None
             is_ready = held.is_checked and held.view.is_open and held.is_in_file.result()

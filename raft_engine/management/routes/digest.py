@@ -154,8 +154,8 @@ async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply
     if not isinstance(store, DiskStore):
         return json_reply(schema.PrepareDigestReply(prepared=False))
     if body.side == "source" and body.keep_state:
-        store.reserve_file_at_next_mark(for_early_copy=body.early_copy)
-    store.hash_next_mark(_QUICK_HASHING[body.side] if body.quick else Hashing.SHA256)
+        store.reserved_file.want_at_next_mark(for_early_copy=body.early_copy)
+    store.source.hash_next_mark(_QUICK_HASHING[body.side] if body.quick else Hashing.SHA256)
     return json_reply(schema.PrepareDigestReply(prepared=True))
 
 

@@ -58,7 +58,7 @@ async def early_copy_source(call: Call, body: schema.EarlyCopyRequest) -> Reply:
     call.context.raft()  # raises if the engine is stopped
     call.context.check_expectation(body.expect)
     store = call.context.node.store
-    file_hash = await in_thread(store.renew_reserved_file, body.index) if isinstance(store, DiskStore) else None
+    file_hash = await in_thread(store.reserved_file.renew, body.index) if isinstance(store, DiskStore) else None
     return json_reply(schema.CopySourceReply(kept=file_hash is not None, file_hash=file_hash or ""))
 
 

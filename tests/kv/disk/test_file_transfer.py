@@ -410,8 +410,8 @@ def test_a_file_that_the_sender_has_checked_must_have_the_right_entry_and_gets_i
     path, last, expected = sent
     log = stores("sm")
     with pytest.raises(Damaged, match="state after"):
-        log.store.accept_verified_file(path, LogId(3, 1, 9))
-    log.store.accept_verified_file(path, last)
+        log.store.received_file.accept_verified(path, LogId(3, 1, 9))
+    log.store.received_file.accept_verified(path, last)
     log.store.restore_file(path, last)
     log.put(b"later")
     assert log.store.digest_at(last.index).value.result() == expected
@@ -422,7 +422,7 @@ def test_a_file_that_the_sender_has_checked_must_have_the_right_entry_and_gets_i
 
 def reserve(log: Log) -> LogId:
     """Reserve the file at a new mark, and return that entry when the file has been read."""
-    log.store.reserve_file_at_next_mark()
+    log.store.reserved_file.want_at_next_mark()
     log.append(MARK_DATA, EntryKind.BLANK)
     log.store.digest_at(log.store.last_applied.index).value.exception()
     return log.store.last_applied
@@ -438,9 +438,9 @@ def test_a_reservation_ends_the_read_of_an_earlier_mark_unless_a_caller_waits_fo
     requested = log.store.digest_at(log.store.last_applied.index) if is_requested else None
     assert is_reading.wait(60)
     fill(log, b"b")
-    log.store.reserve_file_at_next_mark(for_early_copy=True)
+    log.store.reserved_file.want_at_next_mark(for_early_copy=True)
     log.append(MARK_DATA, EntryKind.BLANK)
-    is_in_file = log.store.lend_reserved_file(log.store.last_applied.index).is_in_file.result()
+    is_in_file = log.store.reserved_file.lend(log.store.last_applied.index).is_in_file.result()
     may_go_on.set()
     assert is_in_file == (not is_requested)
     assert log.store.digest_at(log.store.last_applied.index).value.result() == digest(log.store)
@@ -458,9 +458,9 @@ def test_a_reservation_ends_the_scrub_of_an_idle_log(stores, monkeypatch, is_awa
     unmarked.is_awaited = is_awaited
     assert is_reading.wait(60)
     fill(log, b"b")
-    log.store.reserve_file_at_next_mark(for_early_copy=True)
+    log.store.reserved_file.want_at_next_mark(for_early_copy=True)
     log.append(MARK_DATA, EntryKind.BLANK)
-    is_in_file = log.store.lend_reserved_file(log.store.last_applied.index).is_in_file.result()
+    is_in_file = log.store.reserved_file.lend(log.store.last_applied.index).is_in_file.result()
     may_go_on.set()
     assert is_in_file == unmarked.value.cancelled() == (not is_awaited)
     assert log.store.digest_at(log.store.last_applied.index).value.result() == digest(log.store)
@@ -474,7 +474,7 @@ def test_the_read_of_a_witness_ends_the_scrub_of_an_idle_log(stores, monkeypatch
     fill(log, b"a")
     scrub = log.store.digest_view()
     assert is_reading.wait(60)
-    log.store.hash_next_mark(Hashing.QUICK)
+    log.store.source.hash_next_mark(Hashing.QUICK)
     log.append(MARK_DATA, EntryKind.BLANK)
     log.store.make_durable()
     may_go_on.set()
@@ -489,11 +489,11 @@ def test_a_reserved_file_has_the_verified_state_at_its_mark_and_is_taken_once(st
     expected, mark = digest(log.store), reserve(log)
     fill(log, b"b")
     log.append(MARK_DATA, EntryKind.BLANK)
-    assert log.store.take_reserved_file(log.store.last_applied) is None
-    with closing(log.store.take_reserved_file(mark)) as held:
+    assert log.store.reserved_file.take(log.store.last_applied) is None
+    with closing(log.store.reserved_file.take(mark)) as held:
         assert check_database(saved(held, held.size(), tmp_path / "sent"), mark, print) == expected
         assert held.is_checked
-        assert log.store.take_reserved_file(mark) is None
+        assert log.store.reserved_file.take(mark) is None
     assert log.store.digest_at(mark.index).value.result() == expected
 
 
@@ -502,14 +502,14 @@ def test_a_reserved_file_is_not_sent_after_damage_was_found(stores, tmp_path):
     fill(log, b"a")
     mark = reserve(log)
     log.store.known_damage.record_error(Damaged("a page is altered", path="it"))
-    assert log.store.take_reserved_file(mark) is None
+    assert log.store.reserved_file.take(mark) is None
 
 
 def test_a_reserved_file_is_not_sent_after_the_database_was_replaced(stores, sent):
     log = stores("sm")
     mark = reserve(log)
     log.store.restore_file(*sent[:2])
-    assert log.store.take_reserved_file(mark) is None
+    assert log.store.reserved_file.take(mark) is None
 
 
 @pytest.mark.parametrize(("module", "limit"), [(reserved_file, "UNUSED_S"), (open_views, "HELD_BACK_BYTES_MAX")])
@@ -518,7 +518,7 @@ def test_an_unused_reservation_ends_at_a_limit(stores, monkeypatch, module, limi
     mark = reserve(log)
     monkeypatch.setattr(module, limit, 0)
     fill(log, b"a")
-    assert (log.store.view_count, log.store.take_reserved_file(mark)) == (0, None)
+    assert (log.store.view_count, log.store.reserved_file.take(mark)) == (0, None)
 
 
 def test_a_reservation_does_not_force_another_transfer_to_copy_the_file(stores):
