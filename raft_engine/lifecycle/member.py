@@ -53,6 +53,7 @@ from raft_engine.lifecycle.kind_guard import KindGuard
 from raft_engine.lifecycle.last_contact import note_contacts
 from raft_engine.lifecycle.lost_snapshot import replace_lost_snapshots
 from raft_engine.lifecycle.moved_members import commit_new_addresses
+from raft_engine.lifecycle.older_members import OlderMembers
 from raft_engine.lifecycle.retries import Retries, is_disk_full, may_pass
 from raft_engine.lifecycle.stopped_engine import StoppedEngine
 from raft_engine.lifecycle.stopped_status import StoppedStatus
@@ -68,7 +69,7 @@ from raft_engine.transport.copy_stream import CopySource
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit
-from raft_engine.transport.handshake import StatusHello
+from raft_engine.transport.handshake import PeerHello, StatusHello
 from raft_engine.transport.member_status import StatusSource, member_status
 from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
@@ -160,6 +161,7 @@ class Member:
             restart_engine=self._replace_blank_engine,
         )
         self._fencing = Fencing(self.data_dir, self._tasks, self.forming.ask, lambda: self.raft)
+        self._older_members = OlderMembers(self._tasks, lambda: self.raft, self.ask_status)
         self._joined = JoinedCluster(self.data_dir, self._lock, on_joined=self._fencing.replaced.store)
 
     @property
@@ -215,7 +217,7 @@ class Member:
             own_alarms.extend(self.forming.alarms())
         if self._stopped.rebuild_alarm is not None:
             own_alarms.append(self._stopped.rebuild_alarm)
-        return (*own_alarms, *self._fencing.alarms())
+        return (*own_alarms, *self._fencing.alarms(), *self._older_members.alarms())
 
     # -- the engine --------------------------------------------------------------------------------
 
@@ -715,9 +717,10 @@ class Member:
             return await self._fencing.recollect(reply, request.asker, request.claims)
         return msgspec.structs.replace(reply, machine_kind=self.kind.announced)
 
-    def _on_hello(self, peer: PeerId, cluster_id: str) -> None:
+    def _on_hello(self, peer: PeerId, hello: PeerHello) -> None:
         self._fencing.copy.contacted(peer)
-        self._joined.note_hello(peer, cluster_id)
+        self._joined.note_hello(peer, hello.cluster_id)
+        self._older_members.note_hello(peer.node_id, hello.release)
 
     def raft_address_of(self, node_id: NodeId, address: NodeAddress) -> str:
         """Return where a member listens. That may differ from its `address` in the configuration."""

@@ -66,7 +66,7 @@ SILENT_OF_HOST_MAX: Final = 64
 """How many incoming connections without a handshake one address may have."""
 
 BootstrapHandler = Callable[[BootstrapRequest], BootstrapReply | Awaitable[BootstrapReply]]
-HelloWatcher = Callable[[PeerId, str], None]
+HelloWatcher = Callable[[PeerId, PeerHello], None]
 """Called with each accepted peer and its cluster id."""
 
 
@@ -320,7 +320,7 @@ class Listener:
         if hello.boots and not hello.is_unconfirmed:
             # The peer participates. If it runs on a copied directory, the original is stale from here on.
             self.identity.boots.takes_part(peer, hello.boots[0])
-        self.on_hello(peer, hello.cluster_id)
+        self.on_hello(peer, hello)
         self.succession.accepted(hello)
         self._close_predecessor(connection, hello, peer)
         self._by_peer[peer] = (connection, FrameWriter(me, peer))

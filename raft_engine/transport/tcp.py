@@ -26,7 +26,7 @@ from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.dialing import Backoff, Link
 from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit
-from raft_engine.transport.handshake import Identity, KindCheck, Refused
+from raft_engine.transport.handshake import Identity, KindCheck, PeerHello, Refused
 from raft_engine.transport.interface import TransportEvents
 from raft_engine.transport.listener import BootstrapHandler, HelloWatcher, Listener
 from raft_engine.transport.member_status import StatusSource
@@ -49,7 +49,7 @@ class TcpTransport:
     Args:
         cluster_id: May be a function, as a blank node learns its id while it is listening.
         bootstrap: Answers bootstrap requests. With None, such requests are refused.
-        on_hello: Called with each accepted peer and the cluster id that it reported.
+        on_hello: Called with each accepted peer and its handshake.
         boots: The known boots of peers. Like `succession` and `tls`, this object outlives this
             transport.
         succession: The clusters that were replaced.
@@ -204,13 +204,13 @@ class TcpTransport:
         link, _task = self._links[peer]
         return link.address
 
-    def _on_peer_admitted(self, peer: PeerId, cluster_id: str) -> None:
+    def _on_peer_admitted(self, peer: PeerId, hello: PeerHello) -> None:
         """Dial back soon. A follower that hears its leader looks healthy, but cannot ask for votes without its own link."""
         if peer in self._links:
             link, _task = self._links[peer]
             link.peer_is_up.set()
         if self._on_hello is not None:
-            self._on_hello(peer, cluster_id)
+            self._on_hello(peer, hello)
 
     def _on_boot_learned(self, peer: PeerId, boot: Boot) -> None:
         """Close the connections of an earlier boot of the peer, because the messages of that boot

@@ -34,6 +34,11 @@ LEFTOVERS = [
         "As a leader and as a forwarding node, 0.9.0 tells a full store from an overload only by this result.",
     ),
     (
+        "raft_engine/lifecycle/older_members.py",
+        "member_too_old",
+        "The handshake of 0.9.0 names no release, so it cannot be told from that of an older node, which should be refused.",
+    ),
+    (
         "raft_engine/management/convert.py",
         "birth=",
         "raftctl 0.9.0 reads only this name of `bootstrap_state`, and takes a blank node without it for a started one.",
