@@ -19,7 +19,6 @@ _EXCLUDING_ALARMS: Final = frozenset({"older_copy", "copied_directory", "displac
 def exclusion(alarm_codes: Iterable[str]) -> str | None:
     """Return the code of the alarm that excludes a node from every quorum, or None.
 
-    A node reports the result in the field `excluded` of its status. Readers of a status call this function only as a fallback,
-    because nodes before version 0.4 lack the field.
+    A node reports the result in the field `excluded` of its status.
     """
     return next((code for code in alarm_codes if code in _EXCLUDING_ALARMS), None)

@@ -1,4 +1,4 @@
-"""Groups sorted keys by their next prefix, for `kv usage`. raftctl does so itself for a node before 0.8.
+"""Groups sorted keys by their next prefix, for `kv usage`.
 
 The *group* of a key reaches up to its next `/` or `:`, as in `my-app/`. Without either, it reaches up to the next `-`, `_`,
 `.` or digit, as in `session-`, or else it is the whole key.

@@ -4,10 +4,8 @@ The name has one of these forms:
 
 raft_engine.kv/VERSION    the key-value store
 HASH/values               a replicated class
-HASH                      the same on 0.4.0, whose digests cover the identity of objects
 CLASS/HASH/digest         an application's own state machine that supplies a digest
 CLASS/HASH/snapshot       any other state machine
-CLASS/HASH                the same on 0.4.0
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ def hashes_own_snapshot(program: str) -> bool:
     """Return whether the digests cover bytes that the application encodes. Such digests may differ
     for equal states, so a difference does not prove damage.
     """
-    return re.fullmatch(r"[^/]+/[0-9a-f]{12}(/snapshot)?", program) is not None
+    return re.fullmatch(r"[^/]+/[0-9a-f]{12}/snapshot", program) is not None
 
 
 def differing_parts(nodes: Collection[Mapping[str, str]]) -> list[str]:

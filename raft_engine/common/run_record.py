@@ -94,7 +94,7 @@ class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Holder(msgspec.Struct, frozen=True, kw_only=True):
-    """The value of the key. `token` is new each time the lock is taken. Version 0.2 writes no
+    """The value of the key. `token` is new each time the lock is taken. A value that version 0.2 has stored has no
     `stage`.
     """
 

@@ -16,8 +16,8 @@ def hash_of_source(*classes: type, as_text: bool = False) -> bytes:
     The files are read only once, because a deploy may replace them while the old code runs.
 
     Args:
-        as_text: Hash the decoded lines instead of the bytes. Members of earlier releases compare the
-            first form for replicated classes, and the second for other state machines.
+        as_text: Hash the decoded lines instead of the bytes. The ids that members store and compare use
+            the first form for replicated classes, and the second for other state machines.
     """
     try:
         if as_text:

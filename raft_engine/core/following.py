@@ -46,8 +46,8 @@ from raft_engine.types.snapshot import SnapshotMeta
 from raft_engine.types.vote import Vote
 
 _NO_SESSION: Final = 0
-"""The session in the answer to a sender that is refused as leader. That sender may lead again by now. Before
-version 0.7.0, it may then have a new session with the number of the old one.
+"""The session in the answer to a sender that is refused as leader.
+That sender may lead again by now, and must not take the answer for one of its new sessions.
 """
 
 # -- entries ---------------------------------------------------------------------------------------

@@ -13,8 +13,7 @@ Rules:
    campaign while its log hangs, because it could not store its own vote. It is unready only while
    the stall holds up its entries (`RaftState.stall_holds_up_entries`).
 4. A stalled leader hands over only if the successor and a quorum store a probe within half a timeout.
-   That proves that an election can succeed and will help. The probe also works with voters of
-   earlier releases, which never report a stall.
+   That proves that an election can succeed and will help.
    - A lagging voter cannot get the probe if it first needs older entries or a snapshot from the stalled disk.
      It counts for that quorum if it answers and reports no stall.
    - The probe tests only the logs. So a leader that is stalled by another file first gives the voters a

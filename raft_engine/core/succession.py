@@ -1,7 +1,6 @@
 """Chooses the voter that takes over when no operator has named one.
 
-Every follower reports its `Fitness` and its priority in its answers, so the leader has all the facts. A
-follower of an earlier release may report neither, and then counts as fit, with the priority 0.
+Every follower reports its `Fitness` and its priority in its answers, so the leader has all the facts.
 
 A voter is ready if it is connected, receives entries, is close enough to catch up within an election
 timeout, and has not just failed to take over. `common/succession.py` ranks the voters.

@@ -5,8 +5,8 @@ deletion has the key's revision as its condition. While other clients write, the
 these entries. The loop that does so is in `management/routes/kv.py`.
 
 A command that names the prefix, and that every node expands by itself, would be simpler. But a node of
-an earlier release would take that command for invalid data, skip it, and silently keep the keys.
-Nothing prevents such a node from joining later. The command would not save entries either, because
+0.9.0 would take that command for invalid data, skip it, and silently keep the keys.
+The command would not save entries either, because
 one entry must not keep a node busy for long.
 """
 

@@ -22,7 +22,7 @@ A start or a recovery on a refused log raises `WrongDirectory`. A state machine 
 have left. A refusal on mere suspicion could stop a whole cluster, because all its nodes have the same evidence.
 
 **Peers.** Nodes report their kind in handshakes as `machine_kind`, and refuse a peer of the other kind.
-The field is empty if the node may work with both, and is missing before version 0.5. If the leader reports no
+The field is empty if the node may work with both. If the leader reports no
 kind, an empty store or replicated class stops at the first data of the other kind. A custom state machine
 is not protected in that case.
 """
@@ -111,7 +111,7 @@ class KindGuard:
         """Check the log when the store meets an entry that it cannot decode.
 
         This stops an empty store that has joined an application's cluster. The handshake misses that mistake if the
-        leader reports no kind, as in releases before 0.5. Any other node skips the entry, so one bad write cannot
+        leader reports no kind. Any other node skips the entry, so one bad write cannot
         stop a cluster.
 
         Raises:

@@ -17,9 +17,8 @@ of the answer decides what is sent:
 
 - If it names the format of the leader's file, the leader sends the bytes of that file. They travel
   under the metadata of a point, with the file's last entry and size. The format is `raft_engine.kv/2`,
-  or `raft_engine.kv/1` from version 0.3.0.
-- If it is empty or names another format, the leader builds a full snapshot and sends that. A version
-  that does not know the field leaves it empty.
+  or `raft_engine.kv/1` if SQLite lacks page checksums.
+- If it is empty or names another format, the leader builds a full snapshot and sends that.
 
 The answer may also name an early copy of the leader's reserved file (`lifecycle/early_copy.py`). The transfer is then
 a single chunk without data, which has the hash and the digest of that file. If the copy has another hash, the target

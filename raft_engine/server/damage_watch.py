@@ -22,7 +22,7 @@ Other modules act on the findings as follows:
 - A damaged node takes no full snapshot, because that would replace its last intact one.
 - A damaged leader chooses its successor itself, because only the leader knows the fitness of all
   voters.
-- A client's read that is refused because of damage gets the code `recovering`, because released
+- A client's read that is refused because of damage gets the code `recovering`, because
   clients answer that code by trying another node.
 
 `scrub.py` explains how the nodes compare their states. Each node judges only itself there, so a damaged

@@ -438,8 +438,8 @@ class Node:
     async def _answer_member(self, question: int | None) -> bytes:
         """Return the JSON answer to another member's status request.
 
-        A new kind of message would break the connection to an earlier release. So the request's field `digest_at`
-        carries one of four questions: None asks for the status, `ASK_NEEDS` for `Host.needs`, and `ASK_ROOM` for the
+        The request's field `digest_at` carries one of four questions:
+        None asks for the status, `ASK_NEEDS` for `Host.needs`, and `ASK_ROOM` for the
         room on the disk. Any other value goes to the scrub, which reads it as the index of a digest.
         """
         if question is None:

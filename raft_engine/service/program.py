@@ -65,9 +65,7 @@ def program_of(machine: StateMachine) -> str:
     interface. For any other state machine, the name is derived from the source files of its class and
     base classes.
 
-    The last part of the name says what the digests cover (`common/programs.py`). A member of 0.4.0
-    has no such part, so it never compares its digest with this node's. If it did, it would find a
-    difference, and take itself out of service.
+    The last part of the name says what the digests cover (`common/programs.py`).
     """
     if isinstance(machine, ServedMachine):
         return f"{machine.raft_program()}/values"

@@ -5,8 +5,7 @@ Every election waits for this write, so it uses two slots and one fdatasync (see
 The hard state is `{vote: {term, node_id, committed}, recovery: null or {until: log id, reason},
 generation: string, retired: string, owner: string}`; a log id is `{term, node_id, index}`. The hard
 state's `owner` is the incarnation that stored the vote, and a node refuses the vote of another
-incarnation. The field is absent until an engine of release 0.4 or later stores a vote, and earlier
-releases ignore it.
+incarnation. The field is absent until an engine of release 0.4 or later stores a vote.
 
 Source: Raft paper figure 2 (persistent state); docs/internals/design.md.
 """

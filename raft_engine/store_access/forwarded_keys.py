@@ -77,7 +77,7 @@ class KeyForwarder(WriteForwarder):
             return await self.write(data, timeout_s)
         except ForwardingRefusedError as error:  # its text begins with the leader's address
             detail = f"node {self.raft.node_id} does not lead, and the leader at {error}"
-            hint = "send the write to the leader; a leader accepts forwarded writes of keys from version 0.6 on"
+            hint = "send the write to the leader"
             return Refusal(RefusalCode.NOT_LEADER, detail, hint=hint)
         except OutcomeUnknown as error:
             return None if error.refusal.code is RefusalCode.TIMED_OUT else error.refusal

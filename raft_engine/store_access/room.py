@@ -14,7 +14,7 @@ import msgspec
 from raft_engine.kv.growth import Growth
 
 ASK_ROOM: Final = -2
-"""The value of `StatusHello.digest_at` that asks for a `RoomReport`. Releases before 0.8.0 answer as for a digest."""
+"""The value of `StatusHello.digest_at` that asks for a `RoomReport`."""
 COPIES: Final = 4
 """The disk space that a written byte may take: once in the log, once in the write-ahead log, and twice in half-empty pages."""
 OVERDRAFT_BYTES: Final = 10 * 1024 * 1024
@@ -42,7 +42,7 @@ UNLIMITED: Final = Room(sys.maxsize, sys.maxsize)
 class RoomReport(msgspec.Struct, frozen=True):
     """A node's room for the entries after the index `applied`, for each class of `Growth`.
 
-    Release 0.8.0 has one room for all small puts with a ttl. That room keeps its name on the wire, and is the room for locks.
+    On the wire, the room for locks has the name `expiring`.
     """
 
     applied: int

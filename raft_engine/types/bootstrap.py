@@ -104,4 +104,4 @@ class BootstrapReply(msgspec.Struct, frozen=True):
     machine_kind: str = ""
     """The kind of the node's state machine, as in the handshake between peers."""
     admits: bool = False
-    """Whether the `asker` is a member, or has this leader's permission to return empty. Sent from 0.6.0 on."""
+    """Whether the `asker` is a member, or has this leader's permission to return empty."""

@@ -14,8 +14,8 @@ class DigestAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """A node's answer to a request for its digest after one entry.
 
     Attributes:
-        program: The name and version of the node's state machine. It is empty if the node runs an
-            earlier release, or does not participate in comparisons.
+        program: The name and version of the node's state machine. It is empty if the node does not
+            participate in comparisons.
         digest: The digest, or "" if the node has none.
         is_coming: Whether the node is still reading its state, or has not applied the entry yet.
         has_passed: Whether the node has applied later entries, and so can no longer read that

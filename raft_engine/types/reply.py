@@ -22,7 +22,7 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
         value: The encoded result. It is empty if there is an error.
         error: The name of the exception's type, or empty.
         text: The exception's message.
-        origin: `module:name` of the exception's type; empty before 0.4.0.
+        origin: `module:name` of the exception's type.
     """
 
     value: bytes = b""

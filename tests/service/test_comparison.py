@@ -122,9 +122,7 @@ async def test_a_supplied_digest_is_compared_instead_of_the_snapshot(started, ma
 
 
 def test_the_program_says_what_its_digests_cover():
-    released, _, covered = program_of(Padded()).rpartition("/")
-    assert "snapshot" == covered, "a member of 0.4.0 must find this program not comparable"
-    assert all(map(hashes_own_snapshot, (released, program_of(Padded()))))
+    assert hashes_own_snapshot(program_of(Padded()))
     assert not any(map(hashes_own_snapshot, ("", KeyValueHost.program, program_of(Digested()), program_of(Lottery()))))
 
 

@@ -33,7 +33,7 @@ def marked_as_inherited(text: str) -> str:
 
 
 def as_plain_toml(text: str) -> str:
-    """Return a node.toml as valid TOML, which earlier releases read too, by merging each repeated table.
+    """Return a node.toml as valid TOML by merging each repeated table.
 
     The lines of the later table keep their numbers, so that an error names the line that the user wrote.
     """

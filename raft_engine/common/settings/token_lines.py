@@ -3,9 +3,8 @@
 A line is `role name sha256:HEX` for a token, or `role name cert:DNS-NAME` for a client with a
 certificate; `#` begins a comment, also after a line.
 
-A client that is *limited* to some keys has the line `monitor name:prefix-rights:role:PREFIX,PREFIX CREDENTIAL`. Versions
-before 0.7 read that as a monitor with an odd name, so they refuse the client every key. The second word has only one
-valid spelling, so that all versions compute the same tag.
+A client that is *limited* to some keys has the line `monitor name:prefix-rights:role:PREFIX,PREFIX CREDENTIAL`.
+The second word has only one valid spelling, so that all nodes compute the same tag.
 
 `GET /v1/settings/compare` uses the *tag* of a tokens file, which is the SHA-256 in hex of the file's
 distinct lines. For the tag, comments are removed, words are separated by single spaces, and the third

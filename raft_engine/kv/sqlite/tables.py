@@ -22,7 +22,7 @@ There are two formats:
   stay in the file.
 - In format 2, the last 8 bytes of each page are the checksum of SQLite's checksum VFS. Byte 20 of the file,
   which gives the reserved bytes of a page, is therefore 8. Each commit removes up to 256 free pages
-  (`auto_vacuum = FULL`). Release 0.4.0 has no such limit, so its first commit removes all of them.
+  (`auto_vacuum = FULL`).
 """
 
 from __future__ import annotations

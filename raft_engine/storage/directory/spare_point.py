@@ -5,7 +5,7 @@ says who the members were. So a node keeps that description beside its log too, 
 point (a snapshot without data). The start puts the point in the snapshot's place, and checks the
 state machine against it.
 
-The file is never synced, and earlier versions do not update it. So it counts only if its checksum
+The file is never synced. So it counts only if its checksum
 matches, and if the log continues from its entry.
 """
 

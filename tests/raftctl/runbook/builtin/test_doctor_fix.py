@@ -115,7 +115,7 @@ def test_a_drain_is_not_undone(cluster, raftctl):
 
 
 @pytest.mark.parametrize(
-    ("program", "fixes"), [("Orders/0123456789ab", []), ("Orders/0123456789ab/digest", ["rejoin-node 3"])]
+    ("program", "fixes"), [("Orders/0123456789ab/snapshot", []), ("Orders/0123456789ab/digest", ["rejoin-node 3"])]
 )
 def test_a_difference_starts_a_rebuild_only_if_it_proves_damage(cluster, raftctl, program, fixes):
     cluster.damage(3)
