@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from raft_engine.management.protocol.access import hash_token
+from tests.tokens import hash_token
 
 pytestmark = pytest.mark.slow
 
