@@ -1,6 +1,6 @@
 """Writes keys, certificates and tokens. Several files are written together, and no file is ever left incomplete.
 
-All files are written as *drafts* under temporary names first, so that a full disk leaves the old files in place.
+All files are written under temporary names first, so that a full disk leaves the old files in place.
 An existing file is kept unless the caller asks to replace it. A replaced file keeps its owner, group and mode,
 and a link to it stays a link.
 """
