@@ -137,7 +137,7 @@ class SnapshotSaver(Saver):
             may_pass = about.is_transient and observed.quorum.reached
             if not may_pass or not time_to_elect.again(every_s=0.5):
                 hint = Advice(about.hint, "to save the data of one member as it is", Command("snapshot save", FILE))
-                raise CtlError(about.code, f"{about.message}; nothing was saved", hint=hint, unchanged=True)
+                raise CtlError(about.code, f"{about.message}; nothing was saved", hint=hint)
 
     def _describe_if_current(self, observed: Observation, source: NodeStatus) -> BackupDescription:
         if observed.leader is None or not observed.quorum.reached:
