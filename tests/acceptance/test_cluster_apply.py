@@ -286,6 +286,7 @@ def test_an_older_cluster_is_upgraded_only_once_its_services_have_stopped(machin
         done = subprocess.run(["sh", "-ec", line], cwd=here, env=variables, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stderr
 
+    machines.replace_pip()
     machines.describe()
     type_line(f"{sys.executable} -m raftctl cluster apply --package older --backups-on 1 --yes", PYTHONPATH=str(older))
     with Load(machines, "load/") as load:

@@ -86,6 +86,7 @@ def test_an_installation_ends_with_a_sync(host):
     assert host.root / "etc/systemd/system" in host.last_command
 
 
+@pytest.mark.slow
 def test_a_package_before_0_9_0_is_refused(host):
     host.use("0.8.0")
     with pytest.raises(InstallError, match=r"0\.8\.0 is too old"):
@@ -105,6 +106,7 @@ def older(host):
     return host
 
 
+@pytest.mark.slow
 def test_an_older_node_is_upgraded_only_once_it_has_stopped(older):
     assert "upgrade.md#older-releases" in older.install(code=5)["error"]
     older.systemctl("stop")
@@ -112,6 +114,7 @@ def test_an_older_node_is_upgraded_only_once_it_has_stopped(older):
     assert (older.version, older.is_running) == ("0.10.1", True)
 
 
+@pytest.mark.slow
 def test_a_failed_start_does_not_bring_an_older_release_back(older):
     older.systemctl("stop")
     older.fatal_text = "node_id"
