@@ -89,7 +89,7 @@ class Faults:
         """
         self._raftctl("snapshot", "--all")
         applied = self._cluster.leader().status()["applied"]["index"]
-        self._raftctl("purge-log", "--upto", str(applied), "--all", "--yes")
+        self._raftctl("purge-log", "--upto", str(applied), "--no-snapshot", "--all", "--yes")
 
     def _rejoin(self, node: Node) -> None:
         """Rebuild a node, and remove what it retired, as an operator does once it is whole."""

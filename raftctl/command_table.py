@@ -162,16 +162,16 @@ _MAIN: Final = {
     ),
     "elect": _changing(
         "operate.trigger.elect", "Make a node start an election.", Listed.NEVER, example="--node 2", explains=True,
-        uses={"To replace a working leader": "--node 2 --force", "In a script": "--node 2 --force --yes --confirm CLUSTER"},
+        uses={"In a script": "--node 2 --yes --confirm CLUSTER"},
         etcd=Works(
             "Replace the leader, by a transfer of leadership.\n\netcd has no call that starts an election, so the cluster "
-            "must have a leader. raftctl asks whether to replace it. In scripts or with --yes, pass --force.",
+            "must have a leader.",
             "--node cp2",
             options={
                 "node": "Name, number or id of the new leader; default: the follower that lags least.",
-                "force": "Replace the leader in a script, or with --yes.",
+                "force": "Confirm with a yes alone, without the cluster's name.",
             },
-            lacks={"pre_vote": Unsupported("etcd has no call that starts an election; use --force for a transfer", "not_supported")},
+            lacks={"pre_vote": Unsupported("etcd has no call that starts an election; leave out the option for a transfer", "not_supported")},
         ),
     ),
     "heartbeat": _changing(
@@ -195,9 +195,10 @@ _MAIN: Final = {
     ),
     "transfer-leader": _changing(
         "operate.trigger.transfer_leader", "Transfer leadership to another voter.", Listed.NEVER, example="--to 2 --yes",
-        explains=True, needs=Needs.LEADER,
+        uses={"From cron": "--preferred --yes"}, explains=True, needs=Needs.LEADER,
         etcd=Works(
             "Transfer leadership to another voter.", "--to cp2 --yes",
+            lacks={"preferred": Unsupported("members of etcd have no priority; name the new leader with --to", "not_supported")},
             options={"to": "Name, number or id of the new leader; default: the voter that lags least."},
         ),
     ),

@@ -528,16 +528,13 @@ class Session:
             self._typed_name = cluster
         return was_asked
 
-    def add_second_try(self, purpose: str, tier: Tier, cluster: str, **options: object) -> None:
-        """Advise the typed command with further options, and with the confirmation that it then needs.
+    def add_second_try(self, purpose: str, tier: Tier, cluster: str) -> None:
+        """Advise the typed command with the confirmation that it needs.
 
-        The advice is printed after the result, or as the first command in the hint of a refusal.
+        The advice is printed after the result, or as the first command in the hint of the error.
         """
-        if self.typed is None or self.explains:
-            return
-        confirmation = {} if self.flags.dry_run else missing_options(self.settings, tier, cluster)
-        added = second_try.completed(self.typed, purpose, options | confirmation)
-        self.output.second_try = Advice(self.output.second_try, added)
+        if self.typed is not None:
+            self.output.second_try = second_try.completed(self.typed, purpose, missing_options(self.settings, tier, cluster))
 
     def show_error(self, error: CtlError) -> None:
         """Print the error that ends the command, with what only the session knows.
@@ -555,7 +552,7 @@ class Session:
             self._add_hint_of_deployment(error)
         # The second try stays out of the error itself. A run would copy it to `next_commands`, which scripts follow
         # without a person, and the missing confirmation would then be given automatically.
-        if self.output.second_try and second_try.is_remedy_for(error):
+        if self.output.second_try and error.code == "confirmation_needed":
             workable_hint = second_try.ahead_of(workable_hint or error.hint, self.output.second_try)
         self.output.error(error, workable_hint, after_change=self.changes.has_changed)
 

@@ -114,12 +114,12 @@ def triggers() -> None:
     say("The six triggers. Each one exits with 0 only when its effect was seen.")
     raftctl("trigger heartbeat")
     raftctl("trigger snapshot --all")
-    say("Asking to purge more than a snapshot covers: it is clamped, and says so.")
+    say("An index beyond the log means all that is applied. Each node takes the snapshot that it needs.")
     raftctl("purge-log --upto 1000000 --all --yes")
     raftctl(f"trigger transfer-leader --to {follower(but=3)} --yes")
     refused_election()
-    say("With --force the leader is replaced all the same. That is why it wants the cluster's name.")
-    raftctl(f"trigger elect --node {follower(but=3)} --force --yes --confirm dev")
+    say("Without --pre-vote the leader is replaced. That is why the command wants the cluster's name.")
+    raftctl(f"trigger elect --node {follower(but=3)} --yes --confirm dev")
     say("Allowing a node to come back with less than it acknowledged, and taking that back.")
     node = follower()
     raftctl(f"trigger allow-next-revert --to {node} --yes --confirm dev")
@@ -129,7 +129,7 @@ def triggers() -> None:
 def refused_election() -> None:
     say("A living leader is not deposed by an election that could not be won: refused, exit code 5, nothing changed.")
     for _ in range(ELECTIONS_MAX):
-        if raftctl(f"trigger elect --node {follower(but=3)} --yes", code=(5, 0)) == 5:
+        if raftctl(f"trigger elect --node {follower(but=3)} --pre-vote --yes", code=(5, 0)) == 5:
             return
         say("The machine is so busy that the leader was not heard of for a moment, and so it could be won. Once more.")
     raise DemoError(f"{ELECTIONS_MAX} elections against a living leader were won")

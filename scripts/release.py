@@ -27,8 +27,8 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 MAIN_JOB = (
     "dev up",
     "kv put greeting hello",
-    "trigger elect --force --yes --confirm dev",
-    "purge-log --upto 3 --snapshot --all --yes",
+    "trigger elect --yes --confirm dev",
+    "purge-log --upto 3 --all --yes",
     "rejoin-node 3 --yes --confirm dev",
     "verify digest",
 )

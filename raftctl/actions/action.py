@@ -120,6 +120,7 @@ class Action(Plan, frozen=True, kw_only=True):
         seen: Returns a sentence that reports the effect if an observation shows it, and otherwise None.
         voters: The voters after a membership change.
         left_behind: The nodes that need a snapshot after a purge.
+        falls_short: The action can do only a part of what was asked, and says so in its result.
         catches_up: The node whose progress is shown during the wait.
         first: An action that the plan includes, and whose effect this action needs.
         works: Returns whether the node is still making progress. While it is, the default of
@@ -131,6 +132,7 @@ class Action(Plan, frozen=True, kw_only=True):
     seen: Callable[[Observation], str | None]
     voters: Collection[int] | None = None
     left_behind: Sequence[int] = ()
+    falls_short: bool = False
     catches_up: int | None = None
     first: Action | None = None
     works: Callable[[Observation], bool] = lambda _observed: False

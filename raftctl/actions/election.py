@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from raftctl.actions import requests
 from raftctl.actions.action import Action, expectation, wait_s
 from raftctl.actions.forced_election import HANDOVERS, force_election
-from raftctl.actions.triggers import already_leads, explaining_blank, foreseen, reachable_status
+from raftctl.actions.triggers import explaining_blank, plan_transfer, reachable_status
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.preferred_leader import Preference
@@ -18,9 +18,9 @@ from raftctl.checks.recovery_advice import no_leader, voters_up
 from raftctl.checks.trigger_rules import (
     elect_rules,
     force_rules,
+    foreseen_refusals,
     how_to_elect,
     silent_leader_warning,
-    transfer_rules,
     why_catching_up,
 )
 from raftctl.cluster.models import ActionReply
@@ -28,7 +28,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.quorum import candidates
 from raftctl.deadline import TRANSIENT_S
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.prompt import Tier, is_interactive
+from raftctl.output.prompt import Tier
 from raftctl.session import Session
 
 
@@ -39,47 +39,38 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
 
     Args:
         pre_vote: Whether the node may campaign only after a successful pre-vote. This overrules `hands_over`.
-        hands_over: Whether a leader is first asked to hand over. That is a *forced* election (`trigger elect --force`).
+        hands_over: Whether a leader is first asked to hand over. That is a *forced* election.
     """
     if hands_over and not pre_vote:
         return _forced_election(session, observed, node)
     return _campaign(session, observed, node, pre_vote=pre_vote)
 
 
-def elect_preferred(session: Session, observed: Observation, preferred: Preference) -> Action:
+def transfer_to_preferred(session: Session, observed: Observation, preferred: Preference) -> Action:
     """Return the action in which the leader hands over to a voter of a higher priority. No campaign follows a failure."""
     node = preferred.node
-    campaign = _campaign(session, observed, node, pre_vote=False)
+    transfer = plan_transfer(session, observed, node)
 
     def send() -> ActionReply:
         try:
-            reply = session.engine.transfer_leader(node, expect=expectation(observed.leader), wait_s=wait_s(session))
+            return transfer.send()
         except CtlError as error:
             # The same line of cron may run on several machines at once, and only one of them makes the transfer.
             is_overtaken = error.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM} and not error.outcome_unknown
             if is_overtaken and _comes_to_lead(session, node):
-                return campaign.reply(node, f"node {node} has become the leader")
+                return transfer.reply(node, f"node {node} has become the leader")
             raise
-        return replace(reply, action=campaign.name, node=node, requested={"pre_vote": False})
 
-    return replace(
-        campaign,
-        what=f"transfer leadership of cluster {observed.cluster} to node {node}",
-        tier=Tier.MODERATE,
-        send=send,
-        findings=transfer_rules(observed, node),
-        again=lambda now: elect_preferred(session, now, preferred),
-        steps=[preferred.comparison, f"the leader hands over to node {node}; writes pause for a moment"],
-    )
+    return replace(transfer, send=send, steps=[preferred.comparison, *transfer.steps])
 
 
 def keep_leader(session: Session, observed: Observation) -> Action:
-    """Return the election of the present leader. It sends no request, so it cannot meet a run that stops the leader,
+    """Return the transfer to the present leader. It sends no request, so it cannot meet a run that stops the leader,
     and adds nothing to the history. It fails if the leader has no quorum.
     """
     leader = observed.leader
     assert leader is not None
-    action = already_leads(_campaign(session, observed, leader.node_id, pre_vote=True), leader)
+    action = plan_transfer(session, observed, leader.node_id)
 
     def send() -> ActionReply:
         if observed.quorum.is_lost:
@@ -152,12 +143,12 @@ def _campaign(session: Session, observed: Observation, node: int, *, pre_vote: b
         what=_what(observed, node) + manner,
         node=node,
         requested=requests.Elect(pre_vote),
-        tier=_tier(session, observed, node, pre_vote=pre_vote),
+        tier=_tier(observed, node, pre_vote=pre_vote),
         has_work=not observed.leads(node),
         cluster=observed.cluster,
         send=send,
         seen=describe_success,
-        findings=[*rules, *foreseen(session, observed, status, pre_vote=pre_vote)],
+        findings=[*rules, *foreseen_refusals(observed, status, pre_vote=pre_vote)],
         steps=_campaign_steps(observed, node, pre_vote=pre_vote),
         scope=[] if pre_vote or leader in {None, node} else [f"deposing node {leader}"],
     )
@@ -167,11 +158,10 @@ def _what(observed: Observation, node: int) -> str:
     return f"start an election on node {node} of cluster {observed.cluster}"
 
 
-def _tier(session: Session, observed: Observation, node: int, *, pre_vote: bool) -> Tier:
+def _tier(observed: Observation, node: int, *, pre_vote: bool) -> Tier:
     if observed.leads(node):
         return Tier.MILD
-    # A silent leader may just have died. A script that replaces it with --yes alone is warned, but not refused.
-    has_leader = observed.leader is not None or (observed.silent_leader is not None and is_interactive(session.settings))
+    has_leader = observed.leader is not None or observed.silent_leader is not None
     return Tier.SEVERE if has_leader and not pre_vote else Tier.MODERATE
 
 

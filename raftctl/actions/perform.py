@@ -76,17 +76,6 @@ def approve(session: Session, *plans: Plan) -> bool:
     return True
 
 
-def offer_to_script(session: Session, purpose: str, plans: Sequence[Plan], **options: object) -> None:
-    """Name the options with which a script gets the plans that a person at a terminal would be offered.
-
-    Nothing is advised if the plans have nothing to do, or if a rule would refuse them.
-    """
-    refusing = {one.rule for plan in plans for one in plan.findings if one.verdict.refuses}
-    if any(plan.has_work for plan in plans) and refusing.issubset(session.flags.override):
-        gravest = gravest_of(plans)
-        session.add_second_try(purpose, gravest.tier, gravest.cluster, **options)
-
-
 def _raise_first_refusal(session: Session, plans: Sequence[Plan]) -> None:
     """Raise the error of the first plan that a rule refuses. With `--verbose`, print all rules of that plan first."""
     for plan in plans:

@@ -8,14 +8,17 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raftctl.actions import requests
 from raftctl.actions.action import Action, expectation, wait_s
-from raftctl.actions.triggers import foreseen, reachable_status, snapshot
+from raftctl.actions.triggers import reachable_status, snapshot
 from raftctl.advice import Advice, Command
+from raftctl.checks.findings import Finding, warning
+from raftctl.checks.space_advice import takes_checkpoints
 from raftctl.checks.space_rules import space_after_purge
-from raftctl.checks.trigger_rules import purge_rules
+from raftctl.checks.trigger_rules import foreseen_refusals, purge_rules
 from raftctl.cluster.headway import Headway
-from raftctl.cluster.models import ActionReply, NodeStatus, index_of
+from raftctl.cluster.models import ActionReply, NodeStatus, Space, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.output import second_try
 from raftctl.output.prompt import Tier
@@ -35,7 +38,7 @@ class Extent(msgspec.Struct, frozen=True, kw_only=True):
         typed_upto: The index that the operator named, or None for all entries that the snapshot covers.
         purged: The last entry that is already deleted.
         covered: The last entry of the snapshot.
-        coverable: The last entry of a snapshot that the node could take now.
+        coverable: The last entry of a snapshot that the node may take now.
     """
 
     typed_upto: int | None
@@ -82,8 +85,7 @@ def purge_log(
     upto: int | None,
     *,
     strict: bool,
-    snapshots: bool = False,
-    offers: bool = False,
+    snapshots: bool | None = None,
 ) -> Action:
     """Purge the log of one node.
 
@@ -93,15 +95,14 @@ def purge_log(
 
     Args:
         upto: The last entry to delete, or None for all entries that the snapshot covers.
-        strict: Whether the purge is refused if the snapshot ends before `upto`. Otherwise it stops at the snapshot's end.
-        snapshots: Whether the node takes a snapshot first if its present snapshot ends too early.
-        offers: Whether a person is asked to confirm the plan. The plan then offers a snapshot if the request
-            needs one, even without `snapshots`.
+        strict: Whether the purge is refused if it cannot reach `upto`. Otherwise it stops at the snapshot's end.
+        snapshots: Whether the node takes a snapshot first if its present snapshot ends too early. With None, it does
+            if it has the space, and if `upto` needs the snapshot or the node has none.
     """
     status = reachable_status(observed, node)
-    extent = _extent(status, upto, wants_snapshot=snapshots)
+    extent = _extent(session, status, upto, snapshots=snapshots)
     snapshot_action = None
-    if _takes_snapshot(extent, is_requested=snapshots, may_offer=offers):
+    if _takes_snapshot(extent, is_requested=bool(snapshots)):
         snapshot_action = snapshot(session, observed, node, keep_log=True)
         # The rest of the plan is made for the state after that snapshot.
         status = replace(status, snapshot=status.applied)
@@ -111,10 +112,13 @@ def purge_log(
     findings = purge_rules(
         observed, status, extent.wanted_upto, strict=strict, take_snapshot=_advise_snapshot(session, node, upto)
     )
+    falls_short = snapshots is not False and _ends_early(status, extent)
+    if falls_short:
+        findings.append(_warn_of_early_end(status, extent))
     findings += space_after_purge(observed, status, extent.reachable_upto, behind)
     starts_engine = status.full_disk is not None
     if not extent.is_done and status.is_started and not starts_engine:
-        findings += foreseen(session, observed, status)
+        findings += foreseen_refusals(observed, status, pre_vote=False)
     # Engines on full disks come and go, and the purges themselves bring them back, so no term or leader would last.
     expect = None if any(one.full_disk is not None for one in observed.statuses) else expectation(status)
 
@@ -132,6 +136,9 @@ def purge_log(
         reply = replace(reply, requested=reply.requested | {"upto": extent.wanted_upto})
         if not reply.observed:
             return reply
+        end = reply.effective.get("upto")
+        if isinstance(end, int) and end < extent.reachable_upto:  # the snapshot ends earlier than planned
+            return replace(reply, observed=False)
         node_report = _describe_result(extent, reply.detail, _freed(reply))
         return replace(reply, detail=node_report, observed=not awaits_service)
 
@@ -160,10 +167,9 @@ def purge_log(
         findings=findings,
         first=snapshot_action,
         left_behind=behind,
+        falls_short=falls_short,
         # Later writes must not move the limit, so the plan is made again for the entries that were confirmed.
-        again=lambda now: purge_log(
-            session, now, node, extent.reachable_upto or upto, strict=strict, snapshots=snapshot_action is not None
-        ),
+        again=lambda now: purge_log(session, now, node, extent.reachable_upto or upto, strict=strict, snapshots=snapshots),
         scope=[f"a snapshot for node {other}, which needs these entries" for other in behind] + start_steps,
         works=lambda after: awaits_service and headway.note(after, node),
         has_work=extent.deletes_entries or starts_engine,
@@ -171,27 +177,48 @@ def purge_log(
     )
 
 
-def _extent(status: NodeStatus, upto: int | None, *, wants_snapshot: bool) -> Extent:
+def _extent(session: Session, status: NodeStatus, upto: int | None, *, snapshots: bool | None) -> Extent:
     """Return the extent. On a nearly full disk a snapshot may stop the engine, so it is taken only on request."""
     covered = index_of(status.snapshot)
-    is_running = not status.stopped and status.full_disk is None
-    coverable = index_of(status.applied) if is_running and (_has_space(status) or wants_snapshot) else covered
+    may_take_snapshot = _runs(status) and (_snapshot_fits(session, status) if snapshots is None else snapshots)
+    coverable = index_of(status.applied) if may_take_snapshot else covered
     return Extent(typed_upto=upto, purged=index_of(status.purged), covered=covered, coverable=coverable)
+
+
+def _runs(status: NodeStatus) -> bool:
+    return not status.stopped and status.full_disk is None
+
+
+def _snapshot_fits(session: Session, status: NodeStatus) -> bool:
+    """Return whether a node has the space for a new snapshot, and for what it must leave free after writing one."""
+    if not _has_space(status):
+        return False
+    if status.free_bytes is None or takes_checkpoints(status):
+        return True
+    size_bytes = status.data_bytes or 0
+    if status.application:  # only the last snapshot shows how large its state is
+        space = session.engine.space([status.node_id])[status.node_id]
+        size_bytes = space.snapshot_bytes if isinstance(space, Space) else 0
+    return status.free_bytes >= size_bytes + min(size_bytes, BULK_RESERVE_BYTES)
 
 
 def _has_space(status: NodeStatus) -> bool:
     return status.free_bytes is None or status.free_bytes >= _SNAPSHOT_SPACE_MIN_BYTES
 
 
-def _takes_snapshot(extent: Extent, *, is_requested: bool, may_offer: bool) -> bool:
-    """Return whether the plan begins with a snapshot."""
-    if not extent.gains_by_snapshot:
+def _takes_snapshot(extent: Extent, *, is_requested: bool) -> bool:
+    """Return whether the plan begins with a snapshot. `--upto snapshot` means the present one, if there is one."""
+    needs_snapshot = extent.typed_upto is not None or not extent.covered
+    return extent.gains_by_snapshot and (is_requested or needs_snapshot)
+
+
+def _ends_early(status: NodeStatus, extent: Extent) -> bool:
+    """Return whether the purge ends before the named index. An index beyond the applied log means all that is applied."""
+    if extent.typed_upto is None:
         return False
-    if is_requested:
-        return True
-    # Without `--upto`, the operator asks only for what the snapshot covers. Offer a new one only if all that is gone.
-    is_served_by_present_snapshot = extent.typed_upto is None and extent.deletes_entries
-    return may_offer and not is_served_by_present_snapshot
+    last = status.applied if _runs(status) else status.last_log  # a stopped engine applies its log when it starts
+    goal = extent.typed_upto if last is None else min(extent.typed_upto, last.index)
+    return extent.reachable_upto < goal
 
 
 def _left_behind(observed: Observation, status: NodeStatus, extent: Extent) -> list[int]:
@@ -227,7 +254,14 @@ def _advise_snapshot(session: Session, node: int, upto: int | None) -> Advice:
     """Return how to get a snapshot first. The step of a runbook has no option for that."""
     if session.typed is None or session.command != "purge-log":
         return Advice("first run", Command("purge-log", upto=upto or "snapshot", node=node, snapshot=True))
-    return second_try.completed(session.typed, "to take a snapshot first", {"snapshot": True})
+    return second_try.completed(session.typed, "to take a snapshot first", {"no-snapshot": False, "snapshot": True})
+
+
+def _warn_of_early_end(status: NodeStatus, extent: Extent) -> Finding:
+    """Say why the purge ends early. Unlike the steps of a plan, a warning also reaches a script."""
+    why = "lacks the space for a snapshot" if _runs(status) else "has a stopped engine, which takes no snapshot"
+    measured = f"node {status.node_id} {why}, so the purge ends at {extent.reachable_upto}"
+    return warning("ends-at-upto", measured, f"a snapshot up to {extent.wanted_upto}")
 
 
 def _describe_steps(node: int, extent: Extent, behind: Sequence[int]) -> list[str]:

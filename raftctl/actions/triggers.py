@@ -23,7 +23,6 @@ from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
     check_member,
     ended_drains,
-    foreseen_refusals,
     has_leader,
     no_successor,
     quorum_warning,
@@ -41,16 +40,6 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import human_seconds, listed, printable
-
-
-def foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
-    """Return the refusals that the node is certain to give, so that the operator is not asked to confirm in vain.
-
-    With `--yes` there is no question, so the decision is left to the node.
-    """
-    if session.flags.yes and not session.flags.dry_run:
-        return []
-    return foreseen_refusals(observed, status, pre_vote=pre_vote)
 
 
 @contextmanager
@@ -131,7 +120,7 @@ def snapshot(session: Session, observed: Observation, node: int, *, keep_log: bo
 
 def transfer_leader(session: Session, observed: Observation, to: int | None) -> Action:
     """Transfer leadership. If `to` is None, choose the best of the other voters that are up."""
-    leader = leader_of(session, observed)
+    leader_of(session, observed)
     if to is None or (observed.is_up(to) and not observed.leads(to)):
         observed = with_links_for_handover(session.client, observed, session.deadline)
     if to is None:
@@ -139,6 +128,12 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         if not others:
             raise no_successor(observed)
         to = best_successor(observed, others)
+    return plan_transfer(session, observed, to)
+
+
+def plan_transfer(session: Session, observed: Observation, to: int) -> Action:
+    """Return the transfer of leadership to this node. No link is probed."""
+    leader = leader_of(session, observed)
     check_member(observed, to)
 
     def seen(after: Observation) -> str | None:
@@ -163,12 +158,12 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         steps=steps,
     )
     if leader is not None and leader.node_id == to:
-        return already_leads(action, leader)
+        return _already_leads(action, leader)
     return action
 
 
-def already_leads(action: Action, leader: NodeStatus) -> Action:
-    """Return the transfer to, or the election of, the present leader, which sends no request."""
+def _already_leads(action: Action, leader: NodeStatus) -> Action:
+    """Return the transfer to the present leader, which sends no request."""
     text = f"node {leader.node_id} already leads term {leader.term}"
     reply = replace(action.reply(leader.node_id, text), observed=True, leader=leader.node_id, term=leader.term)
     return replace(

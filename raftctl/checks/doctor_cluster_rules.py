@@ -19,7 +19,7 @@ from raftctl.checks.doctor_settings_rules import are_services
 from raftctl.checks.leader_fitness import best_successor, find_unlinked
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
-from raftctl.checks.preferred_leader import preference
+from raftctl.checks.preferred_leader import TO_PREFERRED_LEADER, preference
 from raftctl.checks.recovery_advice import (
     FOR_SILENT_LEADER,
     TO_GROW,
@@ -146,11 +146,11 @@ def _preferred_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     preferred = preference(facts.now, facts.run)
     if preferred is None or facts.run is not None:  # a run moves leadership on purpose
         return
-    elect = Command("trigger elect", yes=True)
     if preferred.obstacle:
-        yield Diagnosis(Severity.INFO, f"{preferred.comparison}; {preferred.obstacle}", Advice("once that is over", elect))
+        fix = Advice("once that is over", TO_PREFERRED_LEADER)
+        yield Diagnosis(Severity.INFO, f"{preferred.comparison}; {preferred.obstacle}", fix)
     else:
-        yield Diagnosis(Severity.INFO, preferred.comparison, elect)
+        yield Diagnosis(Severity.INFO, preferred.comparison, TO_PREFERRED_LEADER)
 
 
 def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:

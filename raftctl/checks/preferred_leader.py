@@ -1,18 +1,21 @@
 """Decides whether a voter of a higher `leader_priority` should replace the leader.
 
-`trigger elect --yes` acts on the result, often from cron, and `doctor` reports it. Nobody watches such a transfer, and
-the present leader works. So every doubt about a voter is a reason to leave the leadership where it is.
+`trigger transfer-leader --preferred` acts on the result, often from cron, and `doctor` reports it. Nobody watches such a
+transfer, and the present leader works. So every doubt about a voter is a reason to leave the leadership where it is.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raft_engine.common.run_record import RunSummary
+from raftctl.advice import Command
 from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
 from raftctl.checks.trigger_rules import has_working_leader
 from raftctl.cluster.observation import Observation
 from raftctl.text import printable
+
+TO_PREFERRED_LEADER: Final = Command("trigger transfer-leader", preferred=True, yes=True)
 
 
 class Preference(NamedTuple):

@@ -115,9 +115,13 @@ def _purge(facts: DoctorInput, status: NodeStatus) -> Command | None:
     return purge if status.snapshot is not None and (has_spare_files or has_covered_file) else None
 
 
+def takes_checkpoints(status: NodeStatus) -> bool:
+    """Return whether the node's next snapshot is only a checkpoint of its database."""
+    return status.has_checkpoint or (status.file_bytes > 0 and len(status.membership.voters) > 2)
+
+
 def _snapshot_fits(status: NodeStatus, space: Space) -> bool:
-    takes_checkpoints = status.has_checkpoint or (status.file_bytes > 0 and len(status.membership.voters) > 2)
-    if takes_checkpoints:  # the database first has to store the changes that it holds in memory
+    if takes_checkpoints(status):  # the database first has to store the changes that it holds in memory
         return (status.free_bytes or 0) >= _LOG_FILE_BYTES
     size_bytes = space.snapshot_bytes if status.application else status.data_bytes or 0
     return (status.free_bytes or 0) >= size_bytes + BULK_RESERVE_BYTES

@@ -259,11 +259,11 @@ def _needs_more_than_time(observed: Observation, node: int, replication: Replica
 
 def how_to_elect(observed: Observation, node: int) -> Advice:
     """Return how to make `node` the leader while another node leads, or what prevents that."""
-    force = Command("trigger elect", node=node, force=True)
+    elect = Command("trigger elect", node=node)
     if node not in observed.membership.voters:
         return _target_voter(observed, node).hint
     if behind := why_catching_up(observed, node):
-        return Advice(behind, "to elect it once it has caught up", force)
+        return Advice(behind, "to elect it once it has caught up", elect)
     if why_not := _why_not_up(observed, node):
         return Advice(why_not, see("doctor"))
     if (status := observed.status(node)) is not None and status.is_damaged:
@@ -273,7 +273,7 @@ def how_to_elect(observed: Observation, node: int) -> Advice:
         f"to hand over to node {node}",
         Command("trigger transfer-leader", to=node),
         "to campaign as well if that fails",
-        force,
+        elect,
     )
 
 

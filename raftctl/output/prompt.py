@@ -39,10 +39,7 @@ def check_name(settings: Settings, cluster: str) -> None:
 
 
 def is_interactive(settings: Settings) -> bool:
-    """Return whether a person is asked to confirm plans.
-
-    Only then may a plan propose actions that the command line did not ask for, because the person can decline them.
-    """
+    """Return whether a person is asked to confirm plans. No plan may depend on that."""
     return not settings.flags.yes and settings.may_ask and sys.stdin.isatty() and sys.stderr.isatty()
 
 

@@ -31,7 +31,7 @@ STATUS, DOCTOR, EXPLAIN = "status and health", "doctor: when something is wrong"
 WATCH, HISTORY = "watch and top: while it happens", "history: what happened, by whom, and why"
 DIGEST = "verify digest: compare the data"
 FOLLOWED = {
-    "triggers.md": ["elect", "Forcing an election", "transfer-leader", "heartbeat", "snapshot", "purge-log"],
+    "triggers.md": ["elect", "Without a leader", "transfer-leader", "heartbeat", "snapshot", "purge-log"],
     "maintenance.md": [
         *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
         *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade the operating system"),
@@ -151,10 +151,10 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
         page.next()
         assert cluster.leader().node_id == 2
     site.lead(1)
-    with reading(cluster, "triggers.md", "elect", samples=site.is_direct) as page:
+    with reading(cluster, "triggers.md", "Without a leader", samples=site.is_direct) as page:
         page.next(code=5)
         assert cluster.leader().node_id == 1
-    with reading(cluster, "triggers.md", "Forcing an election") as page:
+    with reading(cluster, "triggers.md", "elect") as page:
         page.next()
         assert cluster.leader().node_id == 2
     site.lead(3)

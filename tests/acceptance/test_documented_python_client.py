@@ -66,7 +66,7 @@ def test_a_service_works_through_the_three_main_commands_and_a_lost_lock(shop, h
     with running(shop, "-c", program(heading)) as prints:
         prints({"shop/config/colour": b"blue"})
         prints(f"working with the token {token()}")
-        for line in ("trigger elect --force", "purge-log --upto snapshot --snapshot", "rejoin-node 1"):
+        for line in ("trigger elect", "purge-log --upto snapshot --snapshot", "rejoin-node 1"):
             shop.raftctl(*line.split(), "--yes", "--confirm", "demo")
             shop.put("shop/config/colour", line.encode())
             prints({"shop/config/colour": line.encode()})

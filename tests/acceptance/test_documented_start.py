@@ -84,15 +84,15 @@ def script(make_cluster):
 def test_the_first_screen_of_the_readme(script, has_terminal):
     first_screen = "".join((ROOT / "README.md").read_text("utf-8").splitlines(keepends=True)[:24])
     up, *lines = (line for line in commands(first_screen) if line.startswith("raftctl "))
-    confirmation, force, snapshot = re.findall(r"`(--.*?)`", first_screen)
+    (confirmation,) = re.findall(r"`(--.*?)`", first_screen)
     script.run(up)
     leader = script.data("raftctl status")["leader"]
-    for line, option in zip(lines, (force, snapshot, ""), strict=True):
+    for line in lines:
         if has_terminal:
             ran, screen = at_a_terminal(script.tool, line)
             assert ran.code == 0, screen
         else:
-            script.run(f"{line} {option} {confirmation}")
+            script.run(f"{line} {confirmation}")
         status = script.data("raftctl status")
         assert "elect" not in line or status["leader"] != leader
         assert "purge-log" not in line or any(node["status"]["purged"] for node in status["nodes"])
@@ -153,7 +153,7 @@ def test_a_damaged_node_of_the_quick_start_is_rebuilt(script, start):
     if start:
         assert "raftctl doctor" in script.run(start, code=7 if start.endswith("up") else 0).stderr
         assert "raftctl rejoin-node 3" in script.run("raftctl doctor", code=None).stdout
-    script.run("raftctl trigger elect --yes", code=None)  # node 3 may have led, and the timeouts are long
+    script.run("raftctl trigger elect --pre-vote --yes", code=None)  # node 3 may have led, and the timeouts are long
     assert script.data("raftctl rejoin-node 3 --yes --confirm dev")["proof"]["equal"]
 
 
@@ -176,11 +176,11 @@ def test_the_script_for_cron(script):
 @pytest.mark.full
 def test_the_json_documents(script):
     script.run("raftctl dev up")
-    refusal = "raftctl purge-log --upto 1200 --node 2 --yes -o json"
+    refusal = "raftctl purge-log --upto 1200 --node 2 --no-snapshot --yes -o json"
     assert script.follow(comparing("json.md", "Errors"), {refusal: 5}).stdout == ""
     assert script.follow(comparing("json.md", "Results")).stderr == ""
     script.follow(comparing("json.md", "The receipt of a rejoin"))
-    for unconfirmed in ("purge-log --upto 1200 --snapshot --node 2", "rejoin-node 3 --yes"):
+    for unconfirmed in ("purge-log --upto 1200 --node 2", "rejoin-node 3 --yes"):
         assert json.loads(script.run(f"raftctl {unconfirmed} -o json", code=2).stderr)["code"] == "confirmation_needed"
 
 

@@ -75,7 +75,7 @@ def test_leadership_is_transferred_and_seen(cluster: EtcdCluster):
 
 def test_a_forced_election_is_a_transfer(cluster: EtcdCluster):
     before = leader_of(cluster)
-    assert cluster.raftctl("trigger", "elect", "--yes").returncode == 5
+    assert cluster.raftctl("trigger", "elect", "--yes").returncode == 2
     assert cluster.data("trigger", "elect", "--force", "--yes")["node"] == leader_of(cluster) != before
 
 
@@ -114,7 +114,7 @@ def test_doctor_and_the_other_reads_work(cluster: EtcdCluster):
 @pytest.mark.parametrize(
     ("words", "instead"),
     [
-        (["elect", "--no-pre-vote", "--yes"], "--force"),
+        (["elect", "--no-pre-vote", "--yes"], "for a transfer"),
         (["purge-log", "--upto", "5", "--yes"], "--snapshot-count"),
         (["kv", "get", "a"], "etcdctl get"),
         (["member", "demote", "1", "--yes"], "member add"),

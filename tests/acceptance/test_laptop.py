@@ -14,7 +14,7 @@ status
 doctor
 kv put greeting hello
 trigger heartbeat
-purge-log --upto 2 --snapshot --yes
+purge-log --upto 2 --yes
 rejoin-node 3 --yes --confirm demo
 backup save backups/ --keep 1
 kv put greeting again

@@ -36,7 +36,7 @@ def test_the_six_triggers_as_top_level_commands_and_as_a_group(shared: Cluster):
         shared.raftctl(*prefix, "heartbeat")
         shared.raftctl(*prefix, "snapshot", "--all")
         assert "1000000" in shared.raftctl(*prefix, "purge-log", "--upto", "1000000", "--yes").stdout
-        shared.raftctl(*prefix, "elect", "--yes")
+        shared.raftctl(*prefix, "elect", "--pre-vote", "--yes")
         shared.raftctl(*prefix, "allow-next-revert", "--to", str(follower), *sure)
         shared.raftctl(*prefix, "allow-next-revert", "--to", str(follower), "--no-allow", *sure)
     shared.raftctl("transfer-leader", "--to", str(follower), "--yes")

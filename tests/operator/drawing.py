@@ -74,7 +74,17 @@ def new_member(world, rng):
 def purge(world, rng):
     ends = [metrics.last_log.index for metrics in world.engines().values()]
     upto = max(1, max(ends, default=1) + rng.choice((-20, -5, -1, 0, 0, 1000)))
-    return ["--upto", upto, *some_nodes(world, rng), *maybe(rng, 0.15, "--strict"), *maybe(rng, 0.2, "--snapshot")]
+    words = ["--upto", upto, *some_nodes(world, rng), *maybe(rng, 0.15, "--strict")]
+    chance = rng.random()
+    return words + ["--snapshot"] * (chance < 0.2) + ["--no-snapshot"] * (chance > 0.7)
+
+
+def transfer(world, rng):
+    words = [*maybe(rng, 0.7, "--to"), voter(world, rng)]
+    chance = rng.random()
+    if world.priorities and chance > 0.6:
+        return ["--preferred"]
+    return words if chance < 0.9 else []
 
 
 def allow(world, rng):
@@ -203,14 +213,14 @@ DRAWS = {
         24,
         lambda world, rng: [
             *maybe(rng, 0.5 if world.priorities else 0.9, "--node", voter(world, rng)),
-            *maybe(rng, 0.6, rng.choice(("--no-pre-vote", "--force"))),
+            *maybe(rng, 0.6, rng.choice(("--no-pre-vote", "--force", "--pre-vote"))),
         ],
     ),
     "heartbeat": (8, nothing),
     "snapshot": (36, some_nodes),
     "snapshot list": (2, nothing),
     "purge-log": (44, purge),
-    "transfer-leader": (32, lambda world, rng: [*maybe(rng, 0.7, "--to"), voter(world, rng)] * (rng.random() < 0.9)),
+    "transfer-leader": (32, transfer),
     "allow-next-revert": (14, allow),
     "init": (2, lambda world, rng: maybe(rng, 0.3, "--abort")),
     "member add": (24, add),

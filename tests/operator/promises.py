@@ -14,7 +14,6 @@ from pathlib import Path
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.metrics import ServerState
 from raftctl.actions.backups.backup_file import BackupFile
-from tests.operator.network import network
 from tests.operator.world import NOTICED_S
 
 ANY = "any"
@@ -158,13 +157,9 @@ def _chosen(world, command):
     return world.members if command.has("--all") else [command.node]
 
 
-def _is_asked(command):
-    return command.answer is not None and not command.has("--yes")
-
-
 @promises("elect")
 def _elect(world, command):
-    node, is_forced = command.node, command.has("--no-pre-vote") or command.has("--force")
+    node = command.node
     effect = holds(world, node, lambda metrics: metrics.state is ServerState.LEADER)
     term = max((one.term for one in world.engines().values()), default=0)
 
@@ -174,23 +169,18 @@ def _elect(world, command):
         if command.code == 7 and winner is not None and winner.term > term and winner.me.node_id != node:
             promise.is_sound = False
 
-    hands_over = (command.has("--force") or _is_asked(command)) and not command.has("--no-pre-vote")
+    deposes = command.has("--force") or not command.has("--pre-vote")
+    hands_over = deposes and not command.has("--no-pre-vote")
     promise = Promise(
         {(kind, node) for kind in ("elect", "transfer-leader")[: 1 + hands_over]},
         {f"node {node} leads": effect},
         check=check,
     )
-    if world.priorities and node == ANY and command.has("--yes") and not is_forced:
-        promise.may |= _HANDS_OVER
-    promise.is_sound = (is_forced or hands_over) and node in {ANY, *world.voters}
-    promise.asks = "name" if command.is_quiet and (is_forced or hands_over) else ""
-    if promise.asks and command.has("--yes") and _misses_leader(world, command):
-        promise.asks = "yes"  # a script is only warned of a leader that may have died
+    if command.is_quiet and deposes and node == ANY and len(world.voters) > 1:
+        promise.effects["a new term has begun"] = holds(world, ANY, lambda metrics: metrics.term > term)
+    promise.is_sound = deposes and node in {ANY, *world.voters}
+    promise.asks = "name" if command.is_quiet and deposes else ""
     return promise
-
-
-def _misses_leader(world, command):
-    return command.reaches_only_balancer and world.machine(world.leader().me.node_id).address not in network.balanced
 
 
 @promises("heartbeat")
@@ -214,16 +204,20 @@ def _snapshot(world, command):
 @promises("purge-log")
 def _purge(world, command):
     upto, nodes = command.number("--upto"), _chosen(world, command)
-    ends = {node: metrics.snapshot.index for node, metrics in world.engines().items()}
+    may_take_snapshot = not command.has("--no-snapshot")
+    reaches_upto = may_take_snapshot and command.is_quiet
+    ends = {node: (metrics.applied if reaches_upto else metrics.snapshot).index for node, metrics in world.engines().items()}
 
     def is_purged(metrics):
-        return metrics.purged.index >= min(upto, ends.get(metrics.me.node_id, 0), metrics.snapshot.index)
+        return metrics.purged.index >= min(
+            upto, ends.get(metrics.me.node_id, 0), math.inf if reaches_upto else metrics.snapshot.index
+        )
 
     effects = {f"node {node} has purged its log": holds(world, node, is_purged) for node in nodes}
     is_sound = upto > 0 and all(ends.get(node) and world.role(node) for node in nodes) and not command.has("--strict")
     if command.has("--all") and not command.is_quiet:
         effects = {}
-    kinds = ("purge-log", "delete-spare-files", "snapshot")[: 2 + (command.has("--snapshot") or _is_asked(command))]
+    kinds = ("purge-log", "delete-spare-files", "snapshot")[: 2 + may_take_snapshot]
     return Promise(
         {(kind, ANY if command.has("--all") else command.node) for kind in kinds}, effects, asks="yes", is_sound=is_sound
     )
@@ -233,6 +227,8 @@ def _purge(world, command):
 def _transfer(world, command):
     to = command.number("--to") or command.node
     effect = holds(world, to, lambda metrics: metrics.state is ServerState.LEADER)
+    if command.has("--preferred"):  # without a leader, it starts an election
+        return Promise(_HANDS_OVER | {("elect", ANY)}, {"a node leads": effect}, asks="yes", is_sound=True)
     return Promise({("transfer-leader", to)}, {f"node {to} leads": effect}, asks="yes", is_sound=to in world.voters)
 
 

@@ -9,9 +9,9 @@ from itertools import combinations_with_replacement
 from typing import NamedTuple
 
 LINES = {
+    "elect --pre-vote": "trigger elect --node {node} --pre-vote",
+    "transfer-leader --preferred": "trigger transfer-leader --preferred",
     "elect": "trigger elect --node {node}",
-    "elect --yes": "trigger elect",
-    "elect --force": "trigger elect --node {node} --force",
     "heartbeat": "trigger heartbeat",
     "snapshot": "trigger snapshot --node {node}",
     "snapshot --all": "trigger snapshot --all",
@@ -26,7 +26,7 @@ LINES = {
 """Each state of `TABLE` has a cell for each of these."""
 FURTHER_LINES = {
     "snapshot of the leader": "trigger snapshot",
-    "purge-log --upto": "trigger purge-log --upto 4 --snapshot --strict",
+    "purge-log --upto": "trigger purge-log --upto 4 --strict",
     "purge-log of the leader": "trigger purge-log --upto snapshot --snapshot",
     "rejoin-node --discard-old-data": "rejoin-node {node} --discard-old-data",
     "replace-node": "replace-node {node} --with URL",
@@ -54,21 +54,21 @@ def _each(cell, *names):
     return dict.fromkeys(names, cell)
 
 
-_ELECTIONS = ("elect", "elect --force")
+_ELECTIONS = ("elect --pre-vote", "elect")
 _ON_ONE = ("snapshot", "purge-log")
 _ON_ALL = ("snapshot --all", "purge-log --all")
 _BY_THE_LEADER = ("heartbeat", "transfer-leader", "allow-next-revert")
-_ASKING = ("elect --force", "purge-log", "transfer-leader", "rejoin-node", "member demote", "member remove")
+_ASKING = ("elect", "purge-log", "transfer-leader", "rejoin-node", "member demote", "member remove")
 _LOOKS = ("health", "doctor")
 
-_LEADER_STAYS = {"elect --yes": Cell(0, "node 1 is already the leader")}
+_LEADER_STAYS = {"transfer-leader --preferred": Cell(0, "node 1 already leads")}
 _HEALTHY = {
     **_LEADER_STAYS,
-    "elect": Cell(5, "node 1 is the leader"),
-    **_each(DONE, "elect --force", *_ON_ONE, *_ON_ALL, *_BY_THE_LEADER, "rejoin-node", *_LOOKS),
+    "elect --pre-vote": Cell(5, "node 1 is the leader"),
+    **_each(DONE, "elect", *_ON_ONE, *_ON_ALL, *_BY_THE_LEADER, "rejoin-node", *_LOOKS),
 }
 _NO_QUORUM = {
-    **_each(Cell(11, "nodes 1 and 2 are missing"), *_ELECTIONS, "elect --yes", *_BY_THE_LEADER),
+    **_each(Cell(11, "nodes 1 and 2 are missing"), *_ELECTIONS, "transfer-leader --preferred", *_BY_THE_LEADER),
     **_each(DONE, *_ON_ONE),
     **_each(Cell(10, "node 2 does not answer"), *_ON_ALL),
     "rejoin-node": Cell(5, "nodes 1 and 2 are missing"),
@@ -80,9 +80,9 @@ _OTHERS_DAMAGED = Cell(5, "node 1 has damaged data, node 2 has damaged data")
 
 TABLE = {
     "no quorum": _NO_QUORUM,
-    "hidden quorum": _NO_QUORUM | _each(DONE, *_ELECTIONS, "elect --yes"),
+    "hidden quorum": _NO_QUORUM | _each(DONE, *_ELECTIONS, "transfer-leader --preferred"),
     "no leader": {
-        **_each(DONE, *_ELECTIONS, "elect --yes", *_ON_ONE, *_ON_ALL),
+        **_each(DONE, *_ELECTIONS, "transfer-leader --preferred", *_ON_ONE, *_ON_ALL),
         **_each(Cell(11, "no leader"), *_BY_THE_LEADER, *_LOOKS),
         "rejoin-node": Cell(5, "no node leads"),
     },
@@ -104,8 +104,8 @@ TABLE = {
     },
     "empty": {
         **_LEADER_STAYS,
-        **_each(Cell(5, "node 3 is empty"), "elect", *_ON_ONE),
-        **_each(Cell(5, "node 3 lost its data directory"), "elect --force", "transfer-leader"),
+        **_each(Cell(5, "node 3 is empty"), "elect --pre-vote", *_ON_ONE),
+        **_each(Cell(5, "node 3 lost its data directory"), "elect", "transfer-leader"),
         **_each(Cell(10, "node 3 is empty"), *_ON_ALL),
         "heartbeat": Cell(0, "not by 3"),
         **_each(DONE, "allow-next-revert", "rejoin-node"),
@@ -113,30 +113,32 @@ TABLE = {
     },
     "receiving a snapshot": {
         **_LEADER_STAYS,
-        **_each(Cell(5, "node 3 is waiting for a snapshot"), "elect", *_ON_ONE, "transfer-leader"),
-        "elect --force": Cell(0, "node 3 is waiting for a snapshot"),
+        **_each(Cell(5, "node 3 is waiting for a snapshot"), "elect --pre-vote", *_ON_ONE, "transfer-leader"),
+        "elect": Cell(0, "node 3 is waiting for a snapshot"),
         **_each(Cell(10, "waiting for a snapshot"), *_ON_ALL, "health"),
         **_each(DONE, "heartbeat", "allow-next-revert", "rejoin-node"),
         "doctor": Cell(10, "receiving a snapshot"),
     },
     "damaged": {
         **_LEADER_STAYS,
-        "elect": Cell(5, "node 3 has damaged data"),
-        **_each(Cell(0, "node 3 has damaged data"), "elect --force", "transfer-leader"),
+        "elect --pre-vote": Cell(5, "node 3 has damaged data"),
+        **_each(Cell(0, "node 3 has damaged data"), "elect", "transfer-leader"),
         **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat", "allow-next-revert", "rejoin-node"),
         **_each(Cell(10, "state_damaged"), *_LOOKS),
     },
     "without its log": {
         **_LEADER_STAYS,
-        **_each(Cell(5, "engine of node 3 is stopped"), *_ELECTIONS, "snapshot", "transfer-leader"),
+        **_each(Cell(5, "engine of node 3 is stopped"), "elect", "snapshot", "transfer-leader"),
+        "elect --pre-vote": Cell(5, "engine of node 3 is not running"),
         "purge-log": Cell(5, "engine is not running"),
         **_each(Cell(10, "node 3 has a stopped engine"), *_ON_ALL),
         "heartbeat": Cell(0, "not by 3"),
         **_each(DONE, "allow-next-revert", "rejoin-node"),
         **_each(Cell(10, "cannot_start"), *_LOOKS),
     },
-    "drained": _HEALTHY | _each(Cell(0, "is drained"), "elect --force", "doctor"),
-    "preferred": _HEALTHY | {"elect --yes": Cell(0, "node 3 leads"), "doctor": Cell(0, "node 3 has priority 10")},
+    "drained": _HEALTHY | _each(Cell(0, "is drained"), "elect", "doctor"),
+    "preferred": _HEALTHY
+    | {"transfer-leader --preferred": Cell(0, "node 3 leads"), "doctor": Cell(0, "node 3 has priority 10")},
     "removed": {
         **_LEADER_STAYS,
         **_each(Cell(5, "voters are 1, 2 and 3"), *_ELECTIONS),
@@ -157,7 +159,7 @@ TABLE = {
     "mixed versions": _HEALTHY | {"doctor": Cell(0, "different versions")},
     "recovered": _HEALTHY,
     "two damaged voters": {
-        **_each(Cell(0, "already"), *_ELECTIONS, "elect --yes", "transfer-leader"),
+        **_each(Cell(0, "already"), *_ELECTIONS, "transfer-leader --preferred", "transfer-leader"),
         **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat"),
         "allow-next-revert": Cell(5, "node 3 leads"),
         "rejoin-node": _OTHERS_DAMAGED,
@@ -173,8 +175,8 @@ TABLE = {
     },
     "halted with a long log": {
         **_LEADER_STAYS,
-        "elect": Cell(5, "node 3 has damaged data"),
-        **_each(Cell(0, "node 3 has damaged data"), "elect --force", "transfer-leader"),
+        "elect --pre-vote": Cell(5, "node 3 has damaged data"),
+        **_each(Cell(0, "node 3 has damaged data"), "elect", "transfer-leader"),
         **_each(Cell(5, "halted"), *_ON_ONE),
         **_each(Cell(10, "halted"), *_ON_ALL),
         **_each(DONE, "heartbeat", "allow-next-revert"),

@@ -39,7 +39,7 @@ def test_every_trigger_has_a_cell_for_every_state():
     "pattern",
     [
         pytest.param(
-            "(no quorum|empty|a snapshot): (elect --force|purge-log --all)|preferred: elect --yes"
+            "(no quorum|empty|a snapshot): (elect$|purge-log --all)|preferred: transfer-leader --preferred"
             "|two damaged voters: rejoin-node$|few kept entries: purge-log --upto",
             id="some",
             marks=pytest.mark.slow,

@@ -385,7 +385,8 @@ class FakeCluster:
         return self.done(node, "snapshot", "snapshot up to 100", upto=100)
 
     def _purge_log(self, node: int, body: Json) -> httpx.Response:
-        upto = min(body["upto"], self.nodes[node]["snapshot"]["index"])
+        purged = (self.nodes[node]["purged"] or log_id(0))["index"]
+        upto = max(purged, min(body["upto"], self.nodes[node]["snapshot"]["index"]))
         self.nodes[node]["purged"] = log_id(upto)
         if self.nodes[node].pop("full_disk", None):
             self.nodes[node] |= {"state": "follower", "fatal": None}

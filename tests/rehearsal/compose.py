@@ -79,7 +79,7 @@ def start(host: Host, operator: Shell, name: str, tree: Path) -> None:
 def operate(operator: Shell, raftctl: str) -> None:
     """Run the main commands. Each node is their target once, so that leaders and followers are."""
     for node in (1, 2, 3):
-        operator.type(f"{raftctl} trigger elect --node {node} --force --yes --confirm demo")
+        operator.type(f"{raftctl} trigger elect --node {node} --yes --confirm demo")
         operator.type(f"{raftctl} health --wait")
         operator.type(f"{raftctl} kv put by-raftctl {node}")
         require(operator.type(f"{raftctl} kv get by-raftctl").strip() == str(node), f"{raftctl} reads an old value")

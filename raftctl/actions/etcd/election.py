@@ -8,12 +8,11 @@ from msgspec.structs import replace
 
 from raftctl.actions import triggers
 from raftctl.actions.action import Action
-from raftctl.advice import Advice, Command
-from raftctl.checks.findings import Finding, finding
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
 from raftctl.session import Session
 
 NO_SUCH_CALL: Final = "etcd has no call that starts an election"
@@ -30,8 +29,8 @@ def check_leader(session: Session, observed: Observation) -> None:
         raise CtlError("no_leader", f"{why}; {NO_SUCH_CALL}, and only a leader can transfer leadership", hint=hint)
 
 
-def elect(session: Session, observed: Observation, node: int, *, replaces: bool) -> Action:
-    """Make `node` the leader by a transfer. Unless the command `replaces` the leader, a working leader stays."""
+def elect(session: Session, observed: Observation, node: int, *, is_forced: bool) -> Action:
+    """Make `node` the leader by a transfer. The operator confirms that with the cluster's name, or with `--force`."""
     check_leader(session, observed)
     transfer = triggers.transfer_leader(session, observed, node)
 
@@ -41,13 +40,5 @@ def elect(session: Session, observed: Observation, node: int, *, replaces: bool)
     action = replace(transfer, name="elect", node=node, send=send)
     if not transfer.has_work:
         return action
-    findings = list(transfer.findings)
-    if transfer.would_change and not replaces:
-        findings.append(_leader_stays(session, observed, node))
-    return replace(action, findings=findings, steps=[f"{NO_SUCH_CALL}, so this is a transfer", *transfer.steps])
-
-
-def _leader_stays(session: Session, observed: Observation, node: int) -> Finding:
-    force = Command("trigger elect", node=node, force=True, dry_run=session.flags.dry_run and not session.explains)
-    measured = f"node {observed.leader_id} is a working leader"
-    return finding("can-win", False, measured, "--force, to replace it", hint=Advice("to replace it", force))
+    tier = transfer.tier if is_forced else Tier.SEVERE
+    return replace(action, tier=tier, steps=[f"{NO_SUCH_CALL}, so this is a transfer", *transfer.steps])

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from functools import partial
 from typing import Annotated
 
+from msgspec.structs import replace
+
 from raftctl.actions import election, purge, triggers
-from raftctl.actions.action import Action, LeftOut
+from raftctl.actions.action import Action, LeftOut, plan_for
+from raftctl.actions.confirmation import outdated
 from raftctl.actions.etcd import election as etcd_election
-from raftctl.actions.perform import default_node_with_warning, offer_to_script, perform, perform_on_fit
+from raftctl.actions.perform import default_node_with_warning, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
-from raftctl.advice import Advice, Command, TypedCommand, see
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, enforce
 from raftctl.checks.leader_fitness import best_successor
-from raftctl.checks.preferred_leader import preference
+from raftctl.checks.preferred_leader import TO_PREFERRED_LEADER, Preference, preference
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import no_successor, why_unfit
 from raftctl.client.links import with_links, with_links_for_handover
@@ -27,9 +29,8 @@ from raftctl.commands.options import AllOption, NodeOption, ToOption, argument, 
 from raftctl.config.durations import parse_duration
 from raftctl.config.node_number import parse_number
 from raftctl.config.settings import Engine
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output import second_try
-from raftctl.output.prompt import Tier, is_interactive, missing_options
 from raftctl.session import Session
 
 
@@ -40,50 +41,50 @@ def elect(
         bool | None,
         option(
             "--pre-vote/--no-pre-vote",
-            "Campaign only if the node can win. --no-pre-vote campaigns at once, and often loses while clients write.",
+            "Act only if there is no leader. --no-pre-vote campaigns at once, and often loses while clients write.",
         ),
     ] = None,
-    force: Annotated[
-        bool, option("--force", "Replace a working leader: by a handover, or by a campaign if that fails.")
-    ] = False,
+    force: Annotated[bool, option("--force", "Leave out the pre-vote even if there is no leader.")] = False,
 ) -> None:
     """Make a node start an election.
 
-    If the cluster has a working leader, raftctl asks whether to replace it. In scripts or with --yes, pass
-    --force to replace the leader. With --yes alone, the leader hands over only to a fit voter that has a higher
-    leader_priority.
+    A working leader is replaced: by a handover, or by a campaign if that fails. Confirm that with the
+    cluster's name. Without a leader, the election begins with a pre-vote.
     """
+    try:
+        if session.settings.engine is Engine.ETCD:
+            _elect_on_etcd(session, node, force=force, pre_vote=pre_vote)
+        else:
+            _elect_on_raft(session, node, force=force, pre_vote=pre_vote)
+    except CtlError as error:
+        if error.code == "confirmation_needed" and node is None and pre_vote is None and not force:
+            error.add_hint(_to_transfer_instead(session))
+        raise
+
+
+def _to_transfer_instead(session: Session) -> Advice:
+    """Return the other thing that a bare `trigger elect --yes`, as in a crontab, may be meant to do."""
     if session.settings.engine is Engine.ETCD:
-        _elect_on_etcd(session, node, force=force, pre_vote=pre_vote)
-    else:
-        _elect_on_raft(session, node, force=force, pre_vote=pre_vote)
+        return Advice("or, without the cluster's name", Command("trigger transfer-leader", yes=True))
+    return Advice("to move leadership only to a preferred voter", TO_PREFERRED_LEADER)
 
 
 def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
     """Carry out `elect` on raft_engine. `pre_vote` is None if neither --pre-vote nor --no-pre-vote was typed."""
     observed = session.observe(full_timeout_for=[node] if node else ())
-    replaces = force or _offers_to_replace_leader(session, observed, pre_vote=pre_vote)
-    if observed.has_priorities and node is None and pre_vote is None and not replaces:
-        if observed.leader is None:  # a transfer may be under way
-            observed = session.observe_with_leader()
-        if observed.leader is not None:
-            _follow_priorities(session, observed)
-            return
-    if replaces or pre_vote is False:
+    replaces = force or not pre_vote
+    if replaces:
         observed = with_links_for_handover(session.client, observed, session.deadline)
     chosen = node or default_node_with_warning(session, observed, _candidate(observed, replaces=replaces))
-    if not replaces and not pre_vote:
-        _offer_force_on_raft(session, observed, node, campaigns_at_once=pre_vote is False)
     _warn_of_candidate(session, observed, chosen)
 
     def plan(latest: Observation) -> Action:
         latest = latest.with_broken_links(observed.broken_links)
         if pre_vote is False:  # --no-pre-vote campaigns at once, even with --force
-            return election.elect(session, latest, node=chosen, pre_vote=False, hands_over=False)
-        if replaces:  # try a handover, and campaign if that fails
+            return election.elect(session, latest, node=chosen, pre_vote=False)
+        has_leader = latest.leader is not None or latest.silent_leader is not None
+        if force or (replaces and has_leader):
             return election.elect(session, latest, node=chosen, pre_vote=False, hands_over=True)
-        if session.flags.yes and node is None and pre_vote is None and latest.leads(chosen):  # as from cron
-            return election.keep_leader(session, latest)
         return election.elect(session, latest, node=chosen, pre_vote=True)
 
     observe_again = partial(session.observe, full_timeout_for=[chosen])
@@ -95,57 +96,6 @@ def _warn_of_candidate(session: Session, observed: Observation, node: int) -> No
         _warn_of_leading(session, observed, node)
     elif node in observed.drained:
         session.output.warn(f"node {node} is drained, but that does not prevent its election")
-
-
-def _follow_priorities(session: Session, observed: Observation) -> None:
-    """Transfer leadership to a fit voter that outranks the leader. Otherwise keep the leader, and say why."""
-    from raftctl.runbook.lock import current_run  # noqa: PLC0415 (it loads the runbooks)
-
-    run = current_run(session, observed)
-    preferred = preference(observed, run)
-    if preferred is not None and not preferred.obstacle:  # the links are probed only if they decide
-        observed = with_links(session.client, observed)
-        preferred = preference(observed, run)
-    if preferred is None:
-        if not session.flags.yes:  # with --yes, as from cron, keeping the preferred leader is the whole job
-            _offer_force_on_raft(session, observed, None, campaigns_at_once=False)
-        action = election.keep_leader(session, observed)
-    elif preferred.obstacle:
-        session.output.warn(f"{preferred.comparison}; leadership is not transferred, because {preferred.obstacle}")
-        action = election.keep_leader(session, observed)
-    elif session.flags.yes or session.explains:
-        action = election.elect_preferred(session, observed, preferred)
-    else:
-        session.output.warn(preferred.comparison)
-        offer_to_script(
-            session, "to transfer leadership", [election.elect_preferred(session, observed, preferred)], yes=True
-        )
-        action = election.keep_leader(session, observed)
-    perform(session, [action])
-
-
-def _offers_to_replace_leader(session: Session, observed: Observation, *, pre_vote: bool | None) -> bool:
-    """Return whether a person who has not typed --force is asked whether to replace a working leader."""
-    if pre_vote:  # --pre-vote asks for an election that deposes no working leader
-        return False
-    return observed.leader is not None and is_interactive(session.settings)
-
-
-def _offer_force_on_raft(session: Session, observed: Observation, node: int | None, *, campaigns_at_once: bool) -> None:
-    """Tell a script how to replace a working leader, as a person would be offered."""
-    is_leader_deposed_anyway = campaigns_at_once and node is not None
-    if observed.leader is not None and not is_leader_deposed_anyway:
-        plan = partial(election.elect, session, observed, pre_vote=False, hands_over=not campaigns_at_once)
-        _offer_force(session, observed, node, plan)
-
-
-def _offer_force(session: Session, observed: Observation, node: int | None, plan: Callable[[int], Action]) -> None:
-    """Advise --force, if the forced election that `plan` makes for a node would be carried out."""
-    with suppress(CtlError):  # no node can take over, so --force would not help
-        successor = node or _candidate(observed, replaces=True)
-        status = observed.status(successor)
-        if status is not None and not status.is_damaged:  # a person is warned of damage, but a hint would hide it
-            offer_to_script(session, "to replace the leader", [plan(successor)], force=True)
 
 
 def _elect_on_etcd(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
@@ -162,26 +112,17 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, pre_vote:
         raise
     etcd_election.check_leader(session, observed)
     observed = with_links_for_handover(session.client, observed, session.deadline)
-    replaces = force or is_interactive(session.settings)
-    if not replaces:
-        _offer_force(session, observed, node, partial(etcd_election.elect, session, observed, replaces=True))
-    if node is None and not replaces and not session.explains:  # `raftctl explain` is not refused
-        # `_candidate` would choose the present leader, and the command would succeed without a change. But scripts
-        # that were written for earlier releases rely on a refusal here, to run `transfer-leader` instead.
-        hint = Advice("to transfer leadership instead", _with_dry_run(session, Command("trigger elect", force=True)))
-        raise CtlError("not_supported", f"{etcd_election.NO_SUCH_CALL}, and the cluster has a leader", hint=hint)
-    chosen = node or _candidate(observed, replaces=replaces)
+    chosen = node or _candidate(observed, replaces=True)
     if observed.leads(chosen):
         _warn_of_leading(session, observed, chosen)
-    plan = partial(etcd_election.elect, session, node=chosen, replaces=replaces)
+    plan = partial(etcd_election.elect, session, node=chosen, is_forced=force)
     perform(session, [settled_plan(session, observe, plan, first=observed)])
 
 
 def _warn_of_leading(session: Session, observed: Observation, leader: int) -> None:
     hint = Advice()
-    others = observed.up_without(leader)
-    if others and not session.output.second_try:
-        elect_other = Command("trigger elect", node=best_successor(observed, others), force=True)
+    if others := observed.up_without(leader):
+        elect_other = Command("trigger elect", node=best_successor(observed, others))
         hint = Advice("to elect another voter", _with_dry_run(session, elect_other))
     session.output.warn(f"node {leader} is already the leader, so no election is started", hint)
 
@@ -217,7 +158,7 @@ def purge_log(
         str | None,
         option(
             "--upto INDEX|snapshot",
-            "Index of the last entry to delete, or the word snapshot for all entries that the snapshot covers.",
+            "Index of the last entry to delete, or snapshot for all that the snapshot covers.",
             parser=_upto,
             autocompletion=lambda: ["snapshot"],
         ),
@@ -225,12 +166,18 @@ def purge_log(
     node: NodeOption = None,
     everywhere: AllOption = False,
     strict: Annotated[bool, option("--strict", "Fail instead of deleting fewer entries.")] = False,
-    snapshots: Annotated[bool, option("--snapshot", "Take a snapshot first if the last one does not cover --upto.")] = False,
+    snapshots: Annotated[
+        bool | None,
+        option(
+            "--snapshot/--no-snapshot",
+            "Take a new snapshot even for --upto snapshot or on a nearly full disk, or take none.",
+        ),
+    ] = None,
 ) -> None:
     """Delete log entries that a snapshot covers.
 
-    This frees disk space, even on a full disk. On a terminal, raftctl offers to take a snapshot first if necessary.
-    You can leave out the word --upto before the index.
+    The node takes a snapshot first if --upto needs one. If it cannot, as on a full disk, it deletes fewer
+    entries, and the exit code is 10. You can leave out the word --upto before the index.
     """
     # The bare argument `word` stands in for one of two options.
     if upto is None:  # `purge-log 1200` means `--upto 1200`
@@ -238,35 +185,20 @@ def purge_log(
     elif word is not None:  # `purge-log 3 --upto 1200` means `--node 3`
         node = _word_as_node(session, word, node_of_option=node)
     index = None if upto == "snapshot" else int(upto)
-    offers_snapshot = is_interactive(session.settings)
     observed, chosen = _observe_and_choose(session, node, everywhere=everywhere, on_full_disks=True)
-    is_default_node = node is None and not everywhere
-    plan = partial(purge.purge_log, session, observed, upto=index, strict=strict)
-    actions = [plan(one, snapshots=snapshots, offers=offers_snapshot) for one in chosen]
-    if not snapshots and not offers_snapshot:
-        served = [one for one in chosen if not everywhere or observed.is_up(one)]  # --all skips a node that is down
-        if any(plan(one, offers=True).first is not None for one in served):
-            _offer_snapshot(
-                session, observed, [plan(one, snapshots=True) for one in served], is_default_node=is_default_node
-            )
+    actions = [purge.purge_log(session, observed, one, index, strict=strict, snapshots=snapshots) for one in chosen]
     if everywhere:
         _check_any_disk_gains(session, observed, actions)
         typed = session.typed or Command("purge-log", upto=upto)  # a fix of doctor was not typed
         _perform_on_all(session, observed, actions, typed.with_options(all=False), strict=strict)
     else:
         perform(session, actions)
-    if sys.stderr.isatty() and not session.flags.dry_run:
-        _note_kept_space(session, observed, actions, is_default_node=is_default_node)
-
-
-def _offer_snapshot(session: Session, observed: Observation, purges: Sequence[Action], *, is_default_node: bool) -> None:
-    """Tell a script how to purge after a snapshot, as a person would be offered.
-
-    `--all` is only an alternative, because a person's plan covers no other nodes either.
-    """
-    offer_to_script(session, "to take a snapshot first", purges, snapshot=True)
-    if is_default_node and len(observed.membership.members) > 1:
-        offer_to_script(session, "to do that on every node", purges, snapshot=True, all=True)
+    if session.flags.dry_run:
+        return
+    if any(one.falls_short for one in actions):
+        session.exit_code = ExitCode.DEGRADED
+    if sys.stderr.isatty():
+        _note_kept_space(session, observed, actions, is_default_node=node is None and not everywhere)
 
 
 def _word_as_node(session: Session, word: str, *, node_of_option: int | None) -> int:
@@ -287,24 +219,14 @@ def _word_as_upto(session: Session, word: str | None) -> str:
         raise CtlError("not_supported", "purge-log does not work on etcd", hint=instead_on_etcd("purge-log"))
     assert session.typed is not None, "a fix of doctor names its limit"
     _ = session.settings.endpoints_if_any  # raises if they are invalid, because the command would be printed without them
-    give_index = "give the index of the last entry to delete"
+    up_to_snapshot = second_try.completed(session.typed.without_arguments(), "or", {"upto": "snapshot"})
+    hint = Advice("give the index of the last entry to delete", up_to_snapshot)
     if word is None:
-        raise usage("missing option --upto", Advice(give_index, _to_purge_whole_log(session, session.typed)))
+        raise usage("missing option --upto", hint)
     try:
         return _upto(word)
     except ValueError as error:
-        up_to_snapshot = second_try.completed(session.typed.without_arguments(), "or", {"upto": "snapshot"})
-        raise usage(f"invalid index: {error}", Advice(give_index, up_to_snapshot)) from error
-
-
-def _to_purge_whole_log(session: Session, typed: TypedCommand) -> Advice:
-    """Return the second try of a `purge-log` without a limit. A script also gets what a person would be asked for."""
-    options: dict[str, object] = {"upto": "snapshot"}
-    if not is_interactive(session.settings):
-        options["snapshot"] = True
-        if not session.flags.dry_run:
-            options |= missing_options(session.settings, Tier.MODERATE, cluster="")
-    return second_try.completed(typed, "or", options)
+        raise usage(f"invalid index: {error}", hint) from error
 
 
 def _note_kept_space(session: Session, observed: Observation, purges: Sequence[Action], *, is_default_node: bool) -> None:
@@ -316,10 +238,61 @@ def _note_kept_space(session: Session, observed: Observation, purges: Sequence[A
         session.output.note("the other nodes keep their logs; add --all to purge them too")
 
 
-def transfer_leader(session: Session, to: ToOption = None) -> None:
+def transfer_leader(
+    session: Session,
+    to: ToOption = None,
+    preferred: Annotated[
+        bool, option("--preferred", "Transfer only to a fit voter whose leader_priority is higher than the leader's.")
+    ] = False,
+) -> None:
     """Transfer leadership to another voter."""
+    if preferred and to is not None:
+        raise usage("--to and --preferred are mutually exclusive")
     observe = partial(session.observe_with_leader, full_timeout_for=() if to is None else [to])
-    perform(session, [settled_plan(session, observe, lambda observed: triggers.transfer_leader(session, observed, to))])
+    if preferred:
+        action = _plan_by_priorities(session, observe())
+    else:
+        action = settled_plan(session, observe, lambda observed: triggers.transfer_leader(session, observed, to))
+    perform(session, [action])
+
+
+def _plan_by_priorities(session: Session, observed: Observation) -> Action:
+    """Plan the transfer to a fit voter that outranks the leader. Otherwise keep the leader, and say why.
+
+    Without a leader, plan an election with a pre-vote, which deposes no leader that raftctl has missed.
+    """
+    if observed.leader is None:
+        candidate = _likeliest_winner(observed)
+        return plan_for(observed, partial(election.elect, session, node=candidate, pre_vote=True))
+    observed, preferred = _find_preferred(session, observed)
+    if preferred is None:
+        return election.keep_leader(session, observed)
+    if preferred.obstacle:
+        session.output.warn(f"{preferred.comparison}; leadership is not transferred, because {preferred.obstacle}")
+        return election.keep_leader(session, observed)
+    transfer = election.transfer_to_preferred(session, observed, preferred)
+
+    def plan_again(now: Observation) -> Action:
+        now, latest = _find_preferred(session, now)
+        if latest is None or latest.obstacle:
+            raise outdated(transfer.what, latest.obstacle if latest else "no voter outranks the leader")
+        return election.transfer_to_preferred(session, now, preferred)
+
+    return replace(transfer, again=plan_again)
+
+
+def _find_preferred(session: Session, observed: Observation) -> tuple[Observation, Preference | None]:
+    """Return the voter that outranks the leader, and the poll with the links, which are probed only if they decide."""
+    from raftctl.runbook.lock import current_run  # noqa: PLC0415 (it loads the runbooks)
+
+    if not observed.has_priorities:
+        return observed, None
+    run = current_run(session, observed)
+    preferred = preference(observed, run)
+    if preferred is None or preferred.obstacle:
+        return observed, preferred
+    observed = with_links(session.client, observed)
+    return observed, preference(observed, run)
 
 
 def allow_next_revert(

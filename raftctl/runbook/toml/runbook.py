@@ -20,7 +20,7 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl.actions import election, purge, triggers
 from raftctl.actions.action import Action
-from raftctl.advice import Command, Placeholder
+from raftctl.advice import Command, Placeholder, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
 from raftctl.checks.member_rules import config_settled, no_lock, one_leader
 from raftctl.checks.trigger_rules import ended_drains
@@ -129,13 +129,20 @@ class FileRunbook(Runbook):
         steps_with_nodes = list(zip(self._file.steps, nodes_of_steps, strict=True))
         restarted = []
         purging: set[int] = set()
+        left_behind: set[int] = set()
         for number, (file_step, nodes) in enumerate(steps_with_nodes, start=1):
             self._check_file_step(session, observed, file_step, nodes, number)
             if file_step.do == "restart":
                 restarted += nodes
             elif file_step.do == "snapshot":
                 purging |= {*nodes} - self._find_nodes_that_keep_log(observed, nodes_of_steps, number)
-        purge_note = f"a snapshot starts the automatic purge of {node_list(sorted(purging))}, which no `upto` limits"
+            elif file_step.do == "purge-log" and observed.leader is not None and observed.leader.node_id in nodes:
+                left_behind |= {*self._plan_purge(session, observed, file_step, observed.leader.node_id, number).left_behind}
+        notes = ended_drains(observed, restarted)
+        if purging:
+            notes.append(f"a snapshot starts the automatic purge of {node_list(sorted(purging))}, which no `upto` limits")
+        if left_behind:
+            notes.append(f"{node_list(sorted(left_behind))} will need a snapshot after the leader's purge")
         return Plan(
             what=f"run {self._file.name} on cluster {observed.cluster}",
             findings=[
@@ -145,7 +152,7 @@ class FileRunbook(Runbook):
                 no_lock(observed, NO_NODE, lock_holder),
             ],
             steps=[_sentence(file_step, nodes, values) for file_step, nodes in steps_with_nodes],
-            notes=[*ended_drains(observed, restarted), *([purge_note] if purging else [])],
+            notes=notes,
             tier=Tier.MILD if all(file_step.do in _MILD for file_step in self._file.steps) else Tier.MODERATE,
             state=FileState(
                 cluster=observed.cluster,
@@ -298,10 +305,19 @@ class FileRunbook(Runbook):
         def send() -> Action:
             action = self._plan_trigger(run, file_step, node, number)
             enforce(run.overridden(action.findings), action.what)
+            if action.first is not None:
+                action.first.send()
+                self._await_effect(run, file_step, action.first)
             action.send()
             return action
 
         action = retry_on_leader_change(run, send)
+        result = self._await_effect(run, file_step, action)
+        if action.falls_short:
+            raise CtlError("degraded", f"node {node} could take no snapshot: {result}", hint=see("doctor"))
+        return result
+
+    def _await_effect(self, run: Run, file_step: FileStep, action: Action) -> str:
         otherwise = f"the request to {action.what} was accepted, but its effect was not seen"
         return run.wait(lambda: action.seen(run.client.observe()), self._limit_s(file_step), otherwise)
 
@@ -318,8 +334,11 @@ class FileRunbook(Runbook):
             case "transfer-leader":
                 return triggers.transfer_leader(run.session, observed, node)
             case _:  # purge-log
-                upto = upto_index(file_step, self._values_for_node(observed.cluster, node), f"step {number}")
-                return purge.purge_log(run.session, observed, node, upto, strict=False)
+                return self._plan_purge(run.session, observed, file_step, node, number)
+
+    def _plan_purge(self, session: Session, observed: Observation, file_step: FileStep, node: int, number: int) -> Action:
+        upto = upto_index(file_step, self._values_for_node(observed.cluster, node), f"step {number}")
+        return purge.purge_log(session, observed, node, upto, strict=False)
 
     def _wait(self, run: Run, file_step: FileStep) -> str:
         limit_s = self._limit_s(file_step)
@@ -429,9 +448,11 @@ def _sentence(file_step: FileStep, nodes: Sequence[int], values: Mapping[str, ob
             return f"{label}ask a person: {instruction}{on_nodes}, and wait until {_until_clause(file_step)}"
         case "wait":
             return f"{label}wait until {_until_clause(file_step)}"
+        case "purge-log":
+            upto = str(file_step.upto).format_map(values)
+            return f"{label}purge-log up to {upto}{on_nodes}, after a snapshot if that needs one"
         case _:
-            upto = f" up to {str(file_step.upto).format_map(values)}" if file_step.upto is not None else ""
-            return f"{label}{file_step.do}{upto}{on_nodes}"
+            return f"{label}{file_step.do}{on_nodes}"
 
 
 def _on_nodes(file_step: FileStep, nodes: Sequence[int]) -> str:

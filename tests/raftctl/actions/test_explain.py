@@ -198,7 +198,7 @@ def test_a_future_refusal_is_reported_and_exits_with_0(cluster, raftctl):
 def test_danger_is_that_of_the_action(cluster, raftctl):
     tiers = {
         line: raftctl(f"explain {line} -o json").data["tier"]
-        for line in ("heartbeat", "elect --node 2", "elect --node 2 --no-pre-vote")
+        for line in ("heartbeat", "elect --node 2 --pre-vote", "elect --node 2")
     }
     assert list(tiers.values()) == ["mild", "moderate", "severe"]
 

@@ -95,3 +95,23 @@ def test_a_snapshot_is_still_refused(cluster, raftctl):
 def test_a_running_node_is_advised_a_snapshot_only_if_it_has_space(cluster, raftctl, free_bytes, is_advised):
     cluster.nodes[1]["free_bytes"] = free_bytes
     assert ("add --snapshot" in raftctl("purge-log --upto snapshot --node 1 --dry-run").out) == is_advised
+
+
+@pytest.mark.parametrize(("options", "code"), [("70", 10), ("70 --snapshot", 10), ("70 --no-snapshot", 0), ("50", 0)])
+def test_a_stopped_engine_purges_what_its_snapshot_covers_and_says_if_that_is_less(cluster, raftctl, options, code):
+    fill(cluster, 1)
+    data = raftctl(f"purge-log --node 1 --yes -o json --upto {options}", code=code).data
+    assert (data["effective"]["upto"], cluster.paths, cluster.all_run()) == (50, ["/v1/trigger/purge-log"], True)
+
+
+@pytest.mark.parametrize(("options", "code", "end"), [("", 10, 50), ("--snapshot", 0, 70)])
+@pytest.mark.parametrize("state", ["nearly full", "keys", "application"])
+def test_a_node_without_room_takes_a_snapshot_only_on_request(cluster, raftctl, state, options, code, end):
+    cluster.nodes[1] |= {
+        "nearly full": {"free_bytes": 1000},
+        "keys": {"free_bytes": 50 * MIB, "kv": {"keys": 1, "bytes": 40 * MIB}},
+        "application": {"free_bytes": 50 * MIB, "kv": None, "application": "shop"},
+    }[state]
+    cluster.answers("/v1/node/space", httpx.Response(200, json={"snapshot_bytes": 40 * MIB}), method="GET")
+    result = raftctl(f"purge-log --upto 70 --yes -o json {options}", code=code)
+    assert (result.data["effective"]["upto"], "ends-at-upto" in result.out) == (end, code == 10)

@@ -115,10 +115,9 @@ def test_an_election_says_what_becomes_of_the_leader(pre_vote, fate):
 
 
 @pytest.mark.parametrize("hands_over", [True, False])
-@pytest.mark.parametrize("yes", [True, False])
-def test_a_script_is_warned_of_a_leader_that_only_its_followers_reach(hands_over, yes):
-    action = election.elect(session(yes=yes), poll({1: SILENT}), 2, pre_vote=False, hands_over=hands_over)
-    assert (action.tier, objections(action)) == (Tier.MODERATE, {"one-leader": "warn"})
+def test_deposing_a_leader_that_only_its_followers_reach_is_severe(hands_over):
+    action = election.elect(session(), poll({1: SILENT}), 2, pre_vote=False, hands_over=hands_over)
+    assert (action.tier, objections(action)) == (Tier.SEVERE, {"one-leader": "warn"})
     assert mentions(rule(action, "one-leader").measured, "node 1", "deposed")
 
 
@@ -132,11 +131,6 @@ def test_an_election_without_a_leader_is_sent_without_a_condition():
     mine = session()
     election.elect(mine, poll(leader=None), 2, pre_vote=True).send()
     assert mine.engine.elect.call_args.kwargs["expect"] is None
-
-
-@pytest.mark.parametrize(("dry_run", "expected"), [(True, {"can-win": "fail"}), (False, {})])
-def test_yes_leaves_a_certain_refusal_to_the_node_except_in_a_dry_run(dry_run, expected):
-    assert objections(elect(poll(), yes=True, dry_run=dry_run)) == expected
 
 
 @pytest.mark.parametrize(
@@ -378,7 +372,7 @@ def test_a_node_without_data_has_its_reason_and_remedy(observed, words, advised)
 # -- purge -----------------------------------------------------------------------------------------
 
 
-def purge(upto: int | None, *, strict: bool = False, snapshots: bool = False, **status) -> Action:
+def purge(upto: int | None, *, strict: bool = False, snapshots: bool | None = False, **status) -> Action:
     """Plan a purge on the leader."""
     observed = poll({1: status})
     return purge_log(session(), observed, 1, upto, strict=strict, snapshots=snapshots)
@@ -442,7 +436,7 @@ def test_a_purge_is_sent_with_the_planned_limit(snapshots, sent):
 
 def test_a_purge_without_a_snapshot_is_sent_for_the_first_entry_only():
     mine = session()
-    purge_log(mine, poll({1: {"snapshot": None}}), 1, 999, strict=False).send()
+    purge_log(mine, poll({1: {"snapshot": None}}), 1, 999, strict=False, snapshots=False).send()
     assert mine.engine.purge_log.call_args.args == (1, 1)
 
 
@@ -528,9 +522,9 @@ def full_disk(purgeable_bytes: int | None = 300) -> dict:
     return STOPPED | {"full_disk": {"purgeable_bytes": purgeable_bytes, "needed_bytes": 900}}
 
 
-@pytest.mark.parametrize(("free", "is_advised"), [(2**20 - 1, False), (2**20, True), (None, True)])
-def test_a_snapshot_is_advised_unless_the_disk_is_known_to_be_nearly_full(free, is_advised):
-    assert ("--snapshot" in steps(purge(70, free_bytes=free))) is is_advised
+@pytest.mark.parametrize(("free", "is_taken"), [(2**20 - 1, False), (2**20, True), (None, True)])
+def test_a_snapshot_is_taken_unless_the_disk_is_known_to_be_nearly_full(free, is_taken):
+    assert (purge(70, snapshots=None, free_bytes=free).first is not None) is is_taken
 
 
 @pytest.mark.parametrize(("status", "starts"), [(full_disk(), True), (STOPPED, False), ({}, False)])

@@ -12,7 +12,7 @@ from tests.messages import advised, mentions
 from tests.raftctl.fake_cluster import log_id, problem, url
 
 LINES = {
-    "elect": "elect --node 2 --yes",
+    "elect": "elect --node 2 --no-pre-vote --yes --confirm demo",
     "heartbeat": "heartbeat",
     "snapshot": "snapshot",
     "purge-log": "purge-log --upto 40 --yes",
@@ -20,7 +20,7 @@ LINES = {
     "allow-next-revert": "allow-next-revert --to 3 --yes --confirm demo",
 }
 SENT = {
-    "elect": (2, {"pre_vote": True}),
+    "elect": (2, {"pre_vote": False}),
     "heartbeat": (1, {}),
     "snapshot": (1, {}),
     "purge-log": (1, {"upto": 40, "strict": False}),
@@ -144,7 +144,7 @@ def test_a_421_that_names_a_stranger_is_not_followed(cluster, raftctl):
 @pytest.mark.parametrize("name", ["elect", "purge-log", "transfer-leader"])
 def test_a_moderate_trigger_needs_yes_without_a_terminal(cluster, raftctl, name):
     if name == "elect":
-        cluster.lead(None)  # a pre-vote against a leader is refused without a question
+        cluster.lead(None)  # beside a leader, an election is severe
     result = raftctl(LINES[name].replace(" --yes", ""), code=2)
     assert "--yes" in result.err
     assert [] == cluster.mutations
@@ -206,12 +206,12 @@ def test_elect_on_the_leader_changes_nothing_and_says_so(cluster, raftctl):
 
 
 def test_a_purge_says_what_was_asked_when_it_is_cut(cluster, raftctl):
-    assert "asked for 70" in raftctl("purge-log --upto 70 --yes").out
+    assert "asked for 70" in raftctl("purge-log --upto 70 --no-snapshot --yes").out
 
 
 def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
     cluster.nodes[1]["snapshot"] = None
-    error = raftctl("purge-log --upto 70 --yes -o json", code=5).error
+    error = raftctl("purge-log --upto 70 --no-snapshot --yes -o json", code=5).error
     assert ["snapshot-covers"] == error["rule_ids"]
     assert "entry 70" in error["message"]
     assert error["measured"]["snapshot-covers"] == {"measured": "node 1 has no snapshot", "threshold": "a snapshot"}
@@ -221,7 +221,7 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
 
 def test_a_purge_up_to_a_missing_snapshot_names_no_entry(cluster, raftctl):
     cluster.nodes[1]["snapshot"] = None
-    assert "up to its snapshot" in raftctl("purge-log --upto snapshot --yes -o json", code=5).error["message"]
+    assert "up to its snapshot" in raftctl("purge-log --upto snapshot --no-snapshot --yes -o json", code=5).error["message"]
 
 
 @pytest.mark.parametrize(
@@ -235,7 +235,7 @@ def test_a_purge_up_to_a_missing_snapshot_names_no_entry(cluster, raftctl):
     ],
 )
 def test_a_strict_purge_beyond_the_snapshot_says_what_would_help(cluster, raftctl, upto, hint):
-    assert hint in raftctl(f"purge-log --upto {upto} --strict --yes -o json", code=5).error["hint"]
+    assert hint in raftctl(f"purge-log --upto {upto} --strict --no-snapshot --yes -o json", code=5).error["hint"]
     assert [] == cluster.mutations
 
 
@@ -253,9 +253,8 @@ def test_a_skipped_node_is_advised_the_typed_line(cluster, raftctl):
     assert advised in raftctl("purge-log 70 --all --snapshot --timeout 9s --yes", code=10).err
 
 
-@pytest.mark.parametrize("free_bytes", [2**40, 1000])
-def test_a_strict_purge_beyond_the_snapshot_is_advised_the_typed_line(cluster, raftctl, free_bytes):
-    cluster.nodes[1]["free_bytes"] = free_bytes
+def test_a_strict_purge_beyond_the_snapshot_is_advised_the_typed_line(cluster, raftctl):
+    cluster.nodes[1]["free_bytes"] = 1000
     line = "purge-log 70 --strict --timeout 9s --yes"
     assert f"raftctl {line} --snapshot\n" in raftctl(line, code=5).err
 
@@ -419,28 +418,28 @@ def test_an_unknown_rule_cannot_be_overridden(cluster, raftctl):
 @pytest.mark.parametrize("stopped", [True, False])
 def test_a_purge_without_a_snapshot_sends_to_one_only_where_it_can_be_made(cluster, raftctl, stopped):
     cluster.nodes[2].update(snapshot=None, **({"state": "shutdown", "fatal": "ENOSPC"} if stopped else {}))
-    hint = raftctl("purge-log --upto 5 --node 2 --yes -o json", code=5).error["hint"]
+    hint = raftctl("purge-log --upto 5 --node 2 --no-snapshot --yes -o json", code=5).error["hint"]
     assert mentions(hint, "--node 2", "--snapshot") is not stopped
     assert ("raftctl doctor" in hint) is stopped
 
 
 @pytest.mark.parametrize(("down", "code"), [((3,), 0), ((2, 3), 11)])
-def test_a_repeated_election_sends_no_request_and_needs_a_quorum(cluster, raftctl, down, code):
+def test_keeping_the_leader_sends_no_request_and_needs_a_quorum(cluster, raftctl, down, code):
     for node in down:
         cluster.down[node] = httpx.ConnectError("[Errno 111] Connection refused")
         cluster.target(node)["state"] = "unreachable"
-    raftctl("elect --yes", code=code)
+    raftctl("transfer-leader --preferred --yes", code=code)
     assert [] == cluster.mutations
 
 
-@pytest.mark.parametrize("line", ["elect", "elect --node 1 --no-pre-vote"])
+@pytest.mark.parametrize("line", ["elect --pre-vote", "elect --node 1", "elect --node 1 --no-pre-vote"])
 def test_an_election_by_the_leader_changes_nothing_and_needs_no_yes(cluster, raftctl, line):
     assert raftctl(f"{line} -o json").data["changed"] is False
 
 
 @pytest.mark.parametrize(("upto", "code"), [(49, 0), (50, 0), (51, 5)])
 def test_a_strict_purge_reaches_the_end_of_the_snapshot_and_no_further(cluster, raftctl, upto, code):
-    raftctl(f"purge-log --upto {upto} --strict --yes", code=code)
+    raftctl(f"purge-log --upto {upto} --strict --no-snapshot --yes", code=code)
     assert [request[3]["upto"] for request in cluster.mutations] == ([] if code else [upto])
 
 
@@ -486,8 +485,8 @@ def test_the_reason_reaches_the_audit_log_of_the_node(cluster, raftctl):
 def test_a_refused_pre_vote_suggests_a_transfer_if_there_is_a_leader(cluster, raftctl, leader):
     cluster.lead(leader)
     cluster.answers("/v1/trigger/elect", problem(409, "pre_vote_refused"))
-    said = " ".join(raftctl(LINES["elect"], code=5).err.split())
-    assert ("transfer-leader --to 2" in said) == ("--force --confirm demo" in said) == (leader is not None)
+    said = " ".join(raftctl("elect --node 2 --pre-vote --yes", code=5).err.split())
+    assert ("transfer-leader --to 2" in said) == ("elect --node 2" in said) == (leader is not None)
 
 
 @pytest.mark.parametrize(("command", "prefix"), [("elect", ""), ("transfer-leader", "leadership transferred: ")])
@@ -497,7 +496,7 @@ def test_a_change_of_leader_names_only_the_new_leader(raftctl, command, prefix):
 
 
 def test_a_forced_election_that_does_not_start_is_named(cluster, raftctl):
-    assert "no election is started" in raftctl("elect --no-pre-vote --yes").err
+    assert "no election is started" in raftctl("elect --node 1 --no-pre-vote --yes").err
 
 
 @pytest.mark.parametrize("line", ["heartbeat", "elect --node 1"])
@@ -545,12 +544,16 @@ def test_a_transfer_needs_another_voter(cluster, raftctl):
 
 
 def test_an_election_that_starts_nothing_says_how_to_start_one(cluster, raftctl):
-    assert "raftctl trigger elect --node 2 --force" in raftctl("trigger elect 1 -o json").document["warnings"][0]
+    assert "raftctl trigger elect --node 2" in raftctl("trigger elect 1 -o json").document["warnings"][0]
 
 
 @pytest.mark.parametrize(
     ("line", "rule"),
-    [("elect --node 2", "can-win"), ("elect --node 3", "target-runs"), ("purge-log --upto 5 --node 3", "target-runs")],
+    [
+        ("elect --node 2 --pre-vote", "can-win"),
+        ("elect --node 3 --pre-vote", "target-runs"),
+        ("purge-log --upto 5 --node 3", "target-runs"),
+    ],
 )
 def test_no_question_is_asked_for_a_request_that_will_be_refused(cluster, raftctl, line, rule):
     cluster.nodes[3]["state"] = "shutdown"
@@ -699,7 +702,7 @@ def test_a_campaign_warns_that_it_may_lose_and_names_the_winner(cluster, raftctl
 def test_a_lost_campaign_advises_a_handover(cluster, raftctl):
     cluster.answers(CAMPAIGN, problem(409, "election_lost"))
     error = raftctl("trigger elect --node 2 --no-pre-vote --yes --confirm demo -o json", code=7).error
-    assert "raftctl trigger elect --node 2 --force" in advised(error)
+    assert "raftctl trigger elect --node 2" in advised(error)
 
 
 @pytest.mark.parametrize(
@@ -709,12 +712,15 @@ def test_a_lost_campaign_advises_a_handover(cluster, raftctl):
         ("--node 3", "demo", 0, [HANDOVER], 3),
         ("--no-pre-vote", "demo", 0, [CAMPAIGN], 2),
         ("", "no", 20, [], 1),
-        ("--yes", "", 0, [], 1),
-        ("--no-input", "", 0, [CAMPAIGN], 1),
+        ("--yes --confirm demo", "", 0, [HANDOVER], 2),
+        ("--yes", "", 2, [], 1),
+        ("--no-input", "", 2, [], 1),
         ("--node 3 --pre-vote", "demo", 5, [], 1),
     ],
 )
-def test_a_person_is_offered_a_new_leader(cluster, raftctl, types, options, answer, code, paths, leader):
+def test_an_election_replaces_the_leader_once_the_cluster_is_named(
+    cluster, raftctl, types, options, answer, code, paths, leader
+):
     types(answer)
     raftctl(f"trigger elect {options}", code=code)
     assert (cluster.paths, cluster.leader) == (paths, leader)
@@ -732,11 +738,17 @@ def test_a_person_is_offered_a_new_leader(cluster, raftctl, types, options, answ
         ("snapshot", None, "y", 0, 100),
         ("snapshot", 50, "y", 0, 50),
         ("70", None, "n", 20, None),
-        ("70 --yes", None, "", 5, None),
-        ("70 --yes", 50, "", 0, 50),
+        ("70 --yes", None, "", 0, 70),
+        ("70 --yes", 50, "", 0, 70),
+        ("999 --yes", 50, "", 0, 100),
+        ("999 --strict --yes", 50, "", 5, None),
+        ("snapshot --yes", None, "", 0, 100),
+        ("70 --no-snapshot", 50, "y", 0, 50),
     ],
 )
-def test_a_person_is_offered_the_snapshot(cluster, raftctl, types, options, snapshot, answer, code, purged):
+def test_a_purge_ends_at_its_limit_with_or_without_a_person(
+    cluster, raftctl, types, options, snapshot, answer, code, purged
+):
     cluster.nodes[1]["snapshot"] = snapshot and log_id(snapshot)
     types(answer)
     raftctl(f"purge-log --upto {options}", code=code)
@@ -744,7 +756,7 @@ def test_a_person_is_offered_the_snapshot(cluster, raftctl, types, options, snap
 
 
 @pytest.mark.parametrize("how", ["--yes", "--yes -o json", "--dry-run"])
-@pytest.mark.parametrize(("upto", "helps"), [("50", False), ("51", True), ("snapshot", True), ("999 --snapshot", False)])
+@pytest.mark.parametrize(("upto", "helps"), [("50", False), ("51", False), ("snapshot", True), ("999 --snapshot", False)])
 def test_a_purge_names_the_option_that_would_purge_more(cluster, raftctl, how, upto, helps):
     assert ("--snapshot" in raftctl(f"purge-log --upto {upto} {how}").out) is helps
 
@@ -767,11 +779,31 @@ def test_the_audit_log_gets_the_word_snapshot(cluster, raftctl):
     assert "--upto%20snapshot" in cluster.headers[-1]["x-raft-command"]
 
 
-def test_a_person_is_offered_a_snapshot_if_the_present_one_frees_nothing(cluster, raftctl, types):
+def test_the_word_snapshot_means_the_present_one_even_if_that_frees_nothing(cluster, raftctl):
     cluster.nodes[1]["purged"] = log_id(50)
-    types("y")
     raftctl("purge-log --upto snapshot")
-    assert cluster.nodes[1]["purged"] == log_id(100)
+    assert cluster.nodes[1]["purged"] == log_id(50)
+
+
+def test_a_purge_that_a_node_ends_early_is_no_success(cluster, raftctl):
+    cluster.answers("/v1/trigger/snapshot", cluster.done(1, "snapshot", upto=50))
+    raftctl("purge-log --upto 70 --yes --timeout 2s", code=7)
+
+
+@pytest.mark.parametrize("line", ["trigger elect --yes", "trigger elect --node 2 --force --yes"])
+def test_a_leader_that_only_its_followers_reach_is_deposed_only_with_the_name(cluster, raftctl, line):
+    cluster.down[1] = httpx.ConnectError("refused")
+    raftctl(line, code=2)
+    assert cluster.mutations == []
+    raftctl(f"{line} --confirm demo")
+    assert [body for *_, body in cluster.mutations] == [{"pre_vote": False}]
+
+
+@pytest.mark.parametrize("line", ["trigger elect", "trigger elect --pre-vote", "trigger transfer-leader --preferred"])
+def test_without_a_leader_a_yes_starts_an_election_with_a_pre_vote(cluster, raftctl, line):
+    cluster.lead(None)
+    raftctl(f"{line} --yes")
+    assert [body for *_, body in cluster.mutations] == [{"pre_vote": True}]
 
 
 @pytest.mark.parametrize(("words", "node", "upto"), [("40", 1, 40), ("snapshot --node 2", 2, 50), ("2 --upto 40", 2, 40)])

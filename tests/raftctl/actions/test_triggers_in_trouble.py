@@ -99,7 +99,7 @@ def test_the_raw_trigger_campaigns_whatever_the_lag(cluster, raftctl):
 @pytest.mark.parametrize(
     ("option", "prepare"),
     [
-        ("", lambda c: c.nodes[2].update(snapshot=None) or c.target(2).update(state="unreachable")),
+        ("--no-snapshot", lambda c: c.nodes[2].update(snapshot=None) or c.target(2).update(state="unreachable")),
         ("--snapshot", lambda c: c.nodes[2].update(alarms=[{"code": "disk_stalled"}])),
         ("--snapshot", lambda c: c.nodes[2].update(restoring={"size_bytes": 9})),
         ("--snapshot", lambda c: c.answers("/v1/trigger/snapshot", problem(409, "snapshot_deferred"), node=2)),
@@ -116,7 +116,7 @@ def test_one_unfit_node_does_not_block_the_purge_of_the_others(cluster, raftctl,
 
 def test_a_strict_purge_of_all_nodes_is_refused_as_a_whole(cluster, raftctl):
     cluster.nodes[2].update(snapshot=log_id(30))
-    raftctl("purge-log --upto 40 --strict --all --yes", code=5)
+    raftctl("purge-log --upto 40 --strict --no-snapshot --all --yes", code=5)
     assert cluster.mutations == []
 
 

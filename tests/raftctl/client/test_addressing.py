@@ -150,7 +150,7 @@ def test_a_node_that_a_poll_has_missed_is_met_behind_the_balancer_when_it_return
         assert client.status(3).node_id == 3
 
 
-@pytest.mark.parametrize("line", ["snapshot", "elect", "runtime-config set enable_tick=on --yes"])
+@pytest.mark.parametrize("line", ["snapshot", "elect --pre-vote", "runtime-config set enable_tick=on --yes"])
 def test_a_node_that_was_not_named_is_said_to_be_chosen(cluster, raftctl, line):
     assert "acts on node 1" in raftctl(f"{line} -e {url(2)}").err
     assert "acts on node" not in raftctl(f"{line} -e {url(1)}").err

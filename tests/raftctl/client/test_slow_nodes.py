@@ -37,7 +37,7 @@ def slow(cluster, monkeypatch):
         "snapshot --node 3",
         "snapshot --all",
         "purge-log --node 3 --upto 40 --yes",
-        "elect --node 3 --yes",
+        "elect --node 3 --yes --confirm demo",
         "runtime-config get --node 3",
         "verify digest",
         "drain 3 --yes",

@@ -63,7 +63,8 @@ def test_the_plan_and_the_result_report_a_change(cluster, raftctl, line, before,
 @pytest.mark.parametrize(
     "line",
     [
-        "trigger elect",
+        "trigger elect --pre-vote",
+        "trigger transfer-leader --preferred",
         "trigger transfer-leader --to 1",
         "member start 2",
         "drain 2 --undo",
@@ -86,7 +87,7 @@ def test_resuming_a_finished_run_is_no_change(raftctl, how):
     assert raftctl(f"runs resume {run} {SURE} {how}").data["changed"] is False
 
 
-@pytest.mark.parametrize(("line", "code"), [("rejoin-node 3", 0), ("purge-log --upto 70 --strict", 5)])
+@pytest.mark.parametrize(("line", "code"), [("rejoin-node 3", 0), ("purge-log --upto 700 --strict", 5)])
 def test_a_plan_is_a_change_unless_it_is_refused(raftctl, line, code):
     assert raftctl(f"{SURE} {line} --dry-run", code=code).data["changed"] is (code == 0)
 

@@ -25,6 +25,8 @@ CLUSTER = OperationsCluster
 UNSUPPORTED = {
     "etcd elect --pre-vote": 5,
     "etcd trigger elect --pre-vote": 5,
+    "etcd transfer-leader --preferred": 5,
+    "etcd trigger transfer-leader --preferred": 5,
     "etcd rejoin-node --blank": 2,
     "etcd member add --voter": 2,
     "etcd drain --undo": 2,

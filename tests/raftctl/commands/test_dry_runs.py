@@ -25,7 +25,7 @@ RECOVER = "recover plan n1.json --lost 2=fire --lost 3=fire --confirm orders"
 
 # Each last command is refused. What stands before a semicolon prepares it: a command, or a state in `prepare`.
 REFUSED = [
-    "purge-log --upto 70 --strict",
+    "purge-log --upto 700 --strict",
     "node 2 is down; rejoin-node 3",
     "elect --node 9",
     "no quorum; heartbeat",

@@ -94,11 +94,10 @@ def test_an_overruled_variable_is_left_out(advised):
     assert advised("", Command("doctor", c="demo")) == ""
 
 
-@pytest.mark.parametrize("options", ["", "--yes"])
-def test_a_purge_without_a_limit_works_at_the_second_try(cluster, raftctl, options):
+def test_a_purge_without_a_limit_works_at_the_second_try(cluster, raftctl):
     for status in cluster.nodes.values():
         status["snapshot"] = None
-    command = raftctl(f"purge-log --all -o json {options}", code=2).error["hint_commands"][0]
+    command = raftctl("purge-log --all -o json --yes", code=2).error["hint_commands"][0]
     assert raftctl(*command[1:]).data["changed"]
     assert all(status["purged"] for status in cluster.nodes.values())
 

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import httpx
 import pytest
 
 from raft_engine.common.installer.settings import parse_settings
 from raftctl.credentials.machine_folder import Machine, settings_of, with_tuning
 from raftctl.runbook.lock import ClusterLock
+from tests.messages import advised
 from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 
+CRON = "trigger transfer-leader --preferred --yes"
 TRANSFER = "/v1/trigger/transfer-leader"
 
 
@@ -52,31 +56,24 @@ UNFIT = {
 }
 
 
-def test_elect_transfers_to_the_preferred_voter_once(cluster, raftctl):
-    results = [raftctl("trigger elect --yes -o json").data for _ in range(2)]
-    assert [(one["action"], one["node"], one["changed"]) for one in results] == [("elect", 3, True), ("elect", 3, False)]
+def test_cron_transfers_to_the_preferred_voter_once(cluster, raftctl):
+    results = [raftctl(f"{CRON} -o json").data for _ in range(2)]
+    assert [(one["leader"], one["changed"]) for one in results] == [(3, True), (3, False)]
     assert (cluster.leader, cluster.paths) == (3, [TRANSFER])
 
 
-@pytest.mark.parametrize("option", ["--yes", "--yes --dry-run"])
-@pytest.mark.parametrize("is_fit", [True, False])
-def test_only_a_transfer_is_reported_without_a_pre_vote(cluster, raftctl, option, is_fit):
-    cluster.nodes[3]["stalled_recently"] = not is_fit
-    assert raftctl(f"trigger elect {option} -o json").data["requested"] == {"pre_vote": not is_fit}
-
-
 @pytest.mark.parametrize("fault", UNFIT)
-def test_elect_skips_an_unfit_voter(cluster, raftctl, fault):
+def test_cron_skips_an_unfit_voter(cluster, raftctl, fault):
     UNFIT[fault](cluster)
-    ended = raftctl("trigger elect --yes -o json")
+    ended = raftctl(f"{CRON} -o json")
     assert (ended.data["changed"], cluster.mutations) == (False, [])
     assert "because node 3" in ended.out
 
 
-def test_elect_takes_the_next_voter_that_outranks_the_leader(cluster, raftctl):
+def test_cron_takes_the_next_voter_that_outranks_the_leader(cluster, raftctl):
     cluster.nodes[2]["leader_priority"] = 5
     UNFIT["drained"](cluster)
-    raftctl("trigger elect --yes")
+    raftctl(CRON)
     assert cluster.leader == 2
 
 
@@ -115,7 +112,7 @@ def test_doctor_names_the_fault_of_the_preferred_voter(cluster, raftctl, fault):
 def test_a_member_that_nobody_reaches_is_the_only_unfit_one(cluster, raftctl, unreached, leader):
     for source in {1, 2, 3} - {unreached}:
         cut(cluster, source, unreached)
-    raftctl("trigger elect --yes")
+    raftctl(CRON)
     assert cluster.leader == leader
 
 
@@ -124,7 +121,7 @@ def test_a_voter_is_unfit_if_it_needs_the_vote_of_a_member_that_nobody_reaches(c
     cluster.lead(1)
     for source in (2, 3):
         cut(cluster, source, 1)
-    raftctl("trigger elect --yes")
+    raftctl(CRON)
     assert cluster.leader == 1
 
 
@@ -148,75 +145,82 @@ def test_a_leader_leaves_the_voters_although_the_transfer_fails(cluster, raftctl
 
 def test_one_lost_probe_is_no_broken_link(cluster, raftctl):
     cut(cluster, 3, 2, probes=1)
-    raftctl("trigger elect --yes")
+    raftctl(CRON)
     assert cluster.leader == 3
 
 
 def test_an_equal_priority_moves_nothing(cluster, raftctl):
     cluster.nodes[1]["leader_priority"] = 10
-    raftctl("trigger elect --yes")
+    raftctl(CRON)
     assert TRANSFER not in cluster.paths
 
 
 def test_the_priority_of_a_learner_moves_nothing(cluster, raftctl):
     cluster.voters, cluster.learners = [1, 2], [3]
     cluster.lead(1)
-    raftctl("trigger elect --yes")
+    raftctl(CRON)
     assert TRANSFER not in cluster.paths
 
 
 def test_a_preferred_voter_that_is_down_is_no_error(cluster, raftctl):
     cluster.down[3] = REFUSED
-    raftctl("trigger elect --yes")
+    raftctl(CRON)
     assert TRANSFER not in cluster.paths
 
 
-def test_elect_does_nothing_during_a_change_of_members(cluster, raftctl):
+def test_cron_does_nothing_during_a_change_of_members(cluster, raftctl):
     cluster.nodes[1]["membership"]["committed"] = False
-    raftctl("trigger elect --yes")
+    raftctl(CRON)
     assert cluster.mutations == []
 
 
 @pytest.mark.parametrize("expires_at", ["2999-01-01T00:00:00Z", "2001-01-01T00:00:00Z"], ids=["running", "interrupted"])
-def test_elect_does_nothing_during_a_run(cluster, client, raftctl, expires_at):
+def test_cron_does_nothing_during_a_run(cluster, client, raftctl, expires_at):
     ClusterLock(client, "other", "rolling-restart").take()
     stage = {"cluster_id": "c" * 32, "what": "restart", "command": "raftctl rolling-restart", "goal": "", "nodes": [2]}
     cluster.rewrite_lock(expires_at=expires_at, stage=stage | {"titles": {"stop": "Stop node 2"}, "progress": {}})
     cluster.requests.clear()
-    assert "Stop node 2" in " ".join(raftctl("trigger elect --yes").err.split())
+    assert "Stop node 2" in " ".join(raftctl(CRON).err.split())
     assert cluster.mutations == []
 
 
-def test_elect_without_yes_only_names_the_command(cluster, raftctl):
-    assert "raftctl trigger elect --yes" in raftctl("trigger elect").err
+def test_the_former_line_of_cron_deposes_no_leader_and_names_both_commands(cluster, raftctl):
+    error = raftctl("trigger elect --yes -o json", code=2).error
+    assert advised(error) == ["raftctl trigger elect -o json --yes --confirm demo", f"raftctl {CRON}"]
     assert cluster.mutations == []
 
 
-@pytest.mark.parametrize("options", ["--pre-vote", "--no-pre-vote", "--node 1", "--dry-run"])
-def test_other_forms_of_elect_transfer_nothing(cluster, raftctl, options):
-    raftctl(f"trigger elect --yes {options}")
-    assert TRANSFER not in cluster.paths
+def test_a_target_cannot_be_both_named_and_preferred(cluster, raftctl):
+    raftctl(f"{CRON} --to 2", code=2)
+
+
+def test_a_voter_that_becomes_unfit_during_the_question_does_not_take_over(cluster, raftctl, monkeypatch):
+    person = SimpleNamespace(isatty=lambda: True, readline=lambda: UNFIT["drained"](cluster) or "y\n")
+    monkeypatch.setattr("sys.stdin", person)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    raftctl("trigger transfer-leader --preferred", code=6)
+    assert cluster.mutations == []
 
 
 def test_a_failed_transfer_is_followed_by_no_campaign(cluster, raftctl):
     cluster.answers(TRANSFER, problem(504, "transfer_timed_out"))
-    raftctl("trigger elect --yes", code=7)
+    raftctl(CRON, code=7)
     assert cluster.paths == [TRANSFER]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("code", ["transfer_in_progress", "precondition_failed"])
 @pytest.mark.parametrize(("winner", "exit_code"), [(3, 0), (2, 6)])
-def test_elect_succeeds_if_another_caller_has_made_the_same_transfer(cluster, raftctl, code, winner, exit_code):
+def test_cron_succeeds_if_another_caller_has_made_the_same_transfer(cluster, raftctl, code, winner, exit_code):
     def overtaken(_request):
         cluster.lead(winner, 3)
         return problem(409, code)
 
     cluster.answers(TRANSFER, overtaken)
-    raftctl("trigger elect --yes", code=exit_code)
+    raftctl(CRON, code=exit_code)
 
 
-def test_elect_waits_for_the_transfer_of_another_caller(cluster, raftctl):
+def test_cron_waits_for_the_transfer_of_another_caller(cluster, raftctl):
     def follows_for_one_more_poll(_request):
         reply = httpx.Response(200, json=cluster.nodes[3])
         cluster.lead(3, 3)
@@ -227,12 +231,12 @@ def test_elect_waits_for_the_transfer_of_another_caller(cluster, raftctl):
         return problem(409, "transfer_in_progress")
 
     cluster.answers(TRANSFER, overtaken)
-    assert raftctl("trigger elect --yes -o json").data["leader"] == 3
+    assert raftctl(f"{CRON} -o json").data["leader"] == 3
 
 
 def test_a_failed_transfer_is_not_taken_for_that_of_another_caller(cluster, raftctl):
     cluster.answers(TRANSFER, lambda _request: cluster.lead(3, 3) or problem(409, "target_refused"))
-    raftctl("trigger elect --yes", code=5)
+    raftctl(CRON, code=5)
 
 
 @pytest.mark.parametrize(("fault", "successor"), [(None, 3), ("drained", 2), ("slow to store", 2), ("stalled lately", 2)])
@@ -247,7 +251,7 @@ def test_a_transfer_without_a_target_favours_the_preferred_voter(cluster, raftct
 def test_doctor_mentions_the_preferred_voter_and_does_not_fix_that(cluster, raftctl):
     cluster.settings = {node: {"settings": {"raft.leader_priority": 10 * (node == 3)}} for node in cluster.nodes}
     (finding,) = raftctl("doctor --fix --yes --confirm demo -o json").data["findings"]
-    assert (finding["rule"], finding["fix"]) == ("preferred-leader", "raftctl trigger elect --yes")
+    assert (finding["rule"], finding["fix"]) == ("preferred-leader", f"raftctl {CRON}")
     assert cluster.mutations == []
 
 

@@ -31,8 +31,6 @@ from tests.raftctl.reports import entry, report
 
 YES = "--yes"
 NAME = "--yes --confirm demo"
-FORCE = f"--force {NAME}"
-SNAPSHOT = "--snapshot --yes"
 
 
 class Case(NamedTuple):
@@ -130,21 +128,16 @@ def is_undone(_cluster):
 
 
 CASES = [
-    Case("trigger elect", 0, FORCE, lambda c: c.leader != 1),
-    Case("trigger elect", 0, YES, lambda c: c.leader == 3, lambda c, _: prefer(c, 3)),
-    Case("trigger elect", 0, FORCE, lambda c: c.leader != 1, lambda c, _: prefer(c, 1)),
-    Case("trigger elect --no-pre-vote", 0, FORCE, lambda c: c.leader != 1),
-    Case("trigger elect --node 2", 5, FORCE, lambda c: c.leader == 2),
+    Case("trigger elect", 2, NAME, lambda c: c.leader != 1),
+    Case("trigger elect --no-pre-vote", 2, NAME, lambda c: c.leader != 1),
+    Case("trigger transfer-leader --preferred", 2, YES, lambda c: c.leader == 3, lambda c, _: prefer(c, 3)),
     Case("trigger elect --node 2 --force", 2, NAME, lambda c: c.leader == 2),
     Case("trigger elect --node 2 --no-pre-vote", 2, NAME, lambda c: c.leader == 2),
     Case("trigger elect --node 2", 2, YES, lambda c: c.leader == 2, lambda c, _: c.lead(None)),
     Case("purge-log --upto 40", 2, YES, lambda c: purged(c) == [40, 0, 0]),
-    Case("purge-log --upto 70", 2, SNAPSHOT, lambda c: purged(c) == [70, 0, 0]),
-    Case("purge-log --upto 70 --yes", 0, SNAPSHOT, lambda c: purged(c) == [70, 0, 0]),
-    Case("purge-log --upto 70 --all --yes", 0, SNAPSHOT, lambda c: purged(c) == [70, 70, 70]),
-    Case("purge-log --upto 70 --node 2 --strict", 5, SNAPSHOT, lambda c: purged(c) == [0, 70, 0]),
-    Case("purge-log 12 --yes", 5, SNAPSHOT, lambda c: purged(c) == [12, 0, 0], without_snapshots),
-    Case("purge-log --upto snapshot", 0, SNAPSHOT, lambda c: purged(c)[0] == 100, lambda _, run: run("purge-log 50 --yes")),
+    Case("purge-log --upto 70 --all", 2, YES, lambda c: purged(c) == [70, 70, 70]),
+    Case("purge-log --upto 70 --node 2 --strict", 2, YES, lambda c: purged(c) == [0, 70, 0]),
+    Case("purge-log --upto snapshot", 2, YES, lambda c: purged(c) == [100, 0, 0], without_snapshots),
     Case("rejoin-node 3", 2, NAME, lambda c: c.wipes == 1, kind=RejoinCluster),
     Case("rejoin-node 3 --yes", 2, NAME, lambda c: c.wipes == 1, kind=RejoinCluster),
     Case("trigger transfer-leader --to 2", 2, YES, lambda c: c.leader == 2),
@@ -179,8 +172,8 @@ CASES = [
     Case("init", 2, YES, lambda c: "/v1/init" in c.paths, with_empty_nodes),
 ]
 ON_ETCD = [
-    Case("trigger elect", 5, "--force --yes", lambda c: c.data("status")["leader"] != c.first_leader),
-    Case("trigger elect --node {follower}", 5, "--force --yes", lambda c: c.data("status")["leader"] == c.follower),
+    Case("trigger elect", 2, "--yes --confirm cp", lambda c: c.data("status")["leader"] != c.first_leader),
+    Case("trigger elect --node {follower}", 2, "--yes --confirm cp", lambda c: c.data("status")["leader"] == c.follower),
     Case(
         "compact --upto 2",
         2,
@@ -204,7 +197,7 @@ NEVER_ASK = """
     dev up, dev stop, dev start, dev down, cluster new, context use, context add, context refresh, context export,
     context import, context remove, cert ca, cert node, cert client, cert renew, token create, token revoke
 """
-"""The commands that change something, but neither ask a person nor offer anything."""
+"""The commands that change something, but never ask a person."""
 
 
 def database_of(cluster, member_number):
@@ -284,23 +277,18 @@ def test_every_command_that_changes_something_has_a_second_try_or_never_asks():
     assert {row.function for row in COMMANDS.values() if row.changes} - asking == silent
 
 
-ONLY_CAUTION = {"actions/election.py", "runbook/runner.py", "session.py"}
-"""These modules show a person more, or check more. They offer no action that a script would lack."""
-
-
 @pytest.mark.parametrize(
     ("use", "modules"),
     [
         (r'CtlError\(\s*"confirmation_needed"', {"output/prompt.py"}),
         (r"(?<![.\w])confirm\(self.settings|prompt import .*\bconfirm\b|prompt\.confirm", {"session.py"}),
-        (
-            r"is_interactive\(",
-            {"output/prompt.py", "commands/operate/trigger.py", "runbook/rejoin_choice.py", *ONLY_CAUTION},
-        ),
+        (r"session\.confirm\(", {"actions/confirmation.py", "commands/operate/runs.py"}),
+        (r"is_interactive\(", {"output/prompt.py", "runbook/runner.py", "session.py"}),
+        (r"flags\.yes\b", {"output/prompt.py", "actions/perform.py"}),
     ],
 )
 def test_no_other_module_asks_or_treats_a_person_differently(use, modules):
-    """A module that offers a person more must call `offer_to_script`, and its command needs a case."""
+    """These modules ask, or decide what to print. No plan may depend on who confirms it."""
     root = Path(package.__file__).parent
     found = {path.relative_to(root).as_posix() for path in root.rglob("*.py") if re.search(use, path.read_text("utf-8"))}
     assert found == modules
@@ -359,11 +347,6 @@ def test_standard_input_is_redirected_again_if_it_is_a_file(tmp_path, source, en
     assert printed.endswith(ending.format(tmp_path.resolve()) + "\n")
 
 
-def test_a_damaged_node_is_not_advised_as_the_leader(cluster, raftctl):
-    cluster.nodes[2]["alarms"] = [{"code": "state_damaged", "detail": "a page is damaged", "hint": "", "node": 2}]
-    assert second_try(raftctl, "trigger elect --node 2", code=5) == "raftctl doctor"
-
-
 def test_the_name_of_another_cluster_is_not_corrected(cluster, raftctl):
     assert raftctl("trigger elect --yes --confirm prod -o json", code=5).error["hint_commands"] == []
 
@@ -371,32 +354,3 @@ def test_the_name_of_another_cluster_is_not_corrected(cluster, raftctl):
 @pytest.mark.slow
 def test_a_script_that_follows_next_commands_confirms_nothing(cluster, raftctl):
     assert raftctl("rolling-restart -o json", code=2).error["next_commands"] == []
-
-
-def test_a_dry_run_stays_one_and_gets_no_confirmation(cluster, raftctl):
-    assert advised(raftctl("trigger elect --dry-run -o json").document) == [
-        "raftctl trigger elect -o json --dry-run --force"
-    ]
-
-
-def test_all_nodes_are_only_an_alternative(cluster, raftctl):
-    _first, second = advised(raftctl("purge-log --upto 70 --yes -o json").document)
-    raftctl(second.removeprefix("raftctl "))
-    assert purged(cluster) == [70, 70, 70]
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        "trigger elect --pre-vote",
-        "trigger elect --node 1",
-        "trigger elect --node 3 --yes",
-        "explain elect",
-        "purge-log --upto snapshot --yes",
-        "purge-log --upto 1000 --strict --yes",
-    ],
-)
-def test_nothing_is_completed_if_a_person_would_get_no_more(cluster, raftctl, line):
-    with_node_3_down(cluster, raftctl)
-    answer = raftctl(f"{line} -o json", code=None)
-    assert not re.search(r"raftctl [^;\"]*-o json", answer.out + answer.err)

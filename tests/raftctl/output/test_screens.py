@@ -197,7 +197,7 @@ def test_purging_all_without_snapshots_advises_snapshots_of_all(cluster, raftctl
     cluster.nodes[1]["snapshot"] = None
     assert (
         "raftctl purge-log --upto snapshot --all --yes --snapshot"
-        in raftctl("purge-log --upto snapshot --all --yes", code=5).err
+        in raftctl("purge-log --upto snapshot --all --no-snapshot --yes", code=5).err
     )
 
 

@@ -190,7 +190,7 @@ PURGE = '[[steps]]\ndo = "purge-log"\nnodes = [2]\nupto = 60\n'
     [
         (SNAPSHOT + PURGE, "0.9.0", [2], "nodes 1 and 3"),
         (SNAPSHOT + PURGE, "0.8.0", [], "nodes 1, 2 and 3"),
-        (PURGE + SNAPSHOT, "0.9.0", [], "nodes 1, 2 and 3"),
+        (PURGE + SNAPSHOT, "0.9.0", [2], "nodes 1, 2 and 3"),
     ],
     ids=["before a purge", "on an older node", "after a purge"],
 )
@@ -201,8 +201,20 @@ def test_an_automatic_purge_is_left_out_or_planned(cluster, raftctl, book, steps
     assert f"automatic purge of {purging}" in plan
 
 
+@pytest.mark.parametrize(("free_bytes", "code", "end"), [(2**30, 0, 60), (1000, 10, 50)])
+def test_a_purge_takes_the_snapshot_that_it_needs_or_fails(cluster, raftctl, book, free_bytes, code, end):
+    cluster.nodes[2]["free_bytes"] = free_bytes
+    raftctl(f"runbook run {book(PURGE)} --yes", code=code)
+    assert cluster.nodes[2]["purged"]["index"] == end
+
+
+def test_the_plan_of_a_purge_names_a_follower_that_will_need_a_snapshot(cluster, raftctl, book):
+    cluster.target(3)["matching"] = {"term": 2, "node_id": 1, "index": 55}
+    assert "node 3 will need a snapshot" in raftctl(f"runbook run {book(PURGE.replace('[2]', '[1]'))} --dry-run").out
+
+
 def test_the_hint_of_a_purge_without_a_snapshot_keeps_the_limit(cluster, raftctl, book):
-    cluster.nodes[2] |= {"snapshot": None, "purged": None}
+    cluster.nodes[2] |= {"snapshot": None, "purged": None, "free_bytes": 1000}
     assert "purge-log --upto 60 --node 2 --snapshot" in raftctl(f"runbook run {book(PURGE)} --yes", code=5).err
 
 

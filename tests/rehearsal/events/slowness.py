@@ -25,7 +25,7 @@ def slow_disks(cluster: Cluster) -> str:
         wait_until(lambda: all(cluster.status(node).get("sync_ms", 0) >= SYNC_MS for node in nodes), "all syncs are slow")
         named = {one["node"] for one in cluster.findings() if one["rule"] == "slow-disk"}
         require(named == nodes, f"doctor names only the disks of these nodes: {named}")
-        result = cluster.operator.data(f"raftctl trigger elect --force --yes --confirm {NAME}")
+        result = cluster.operator.data(f"raftctl trigger elect --yes --confirm {NAME}")
         require(cluster.has_led(result["node"], result["term"]), f"the election was not won: {result}")
         cluster.clients.wait_for_progress()
         wait_until(lambda: all(cluster.get(node, "/readyz").is_success for node in nodes), "every node is ready")

@@ -32,7 +32,7 @@ def transfer_leader(cluster: Cluster) -> str:
 def elect(cluster: Cluster, elections: int = ELECTIONS) -> str:
     for number in range(1, elections + 1):
         old_term, _ = cluster.leadership()
-        result = cluster.operator.data(f"raftctl trigger elect --force --yes --confirm {NAME}")
+        result = cluster.operator.data(f"raftctl trigger elect --yes --confirm {NAME}")
         require(
             result["changed"] and result["term"] > old_term and cluster.has_led(result["node"], result["term"]),
             f"in election {number}, node {result['node']} won no term after {old_term}: {result}",
@@ -62,7 +62,7 @@ def repeat_until_snapshots(cluster: Cluster, step: Callable[[], object]) -> str:
 def purge_log(cluster: Cluster) -> str:
     cluster.clients.fill(megabytes=20)  # more than a segment, because a recovery leaves a short log
     upto, before = min(_indexes(cluster, "applied")), _megabytes(cluster)
-    cluster.operator.type(f"raftctl purge-log --upto {upto} --snapshot --all --yes")
+    cluster.operator.type(f"raftctl purge-log --upto {upto} --all --yes")
     purged, after = _indexes(cluster, "purged"), _megabytes(cluster)
     require(min(purged) >= upto, f"the logs are purged up to {purged}, and not up to {upto}")
     require(all(after[node] < before[node] for node in before), f"a directory did not shrink: from {before} to {after} MB")

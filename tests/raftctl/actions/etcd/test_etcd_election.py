@@ -74,7 +74,7 @@ def test_force_moves_leadership_to_the_best_or_the_named_follower(raftctl, membe
     assert members.requests == [("http://m1:2379", "Maintenance/MoveLeader")]
 
 
-@pytest.mark.parametrize(("answer", "leader"), [("y\n", 2), ("n\n", 1)])
+@pytest.mark.parametrize(("answer", "leader"), [("cp\n", 2), ("y\n", 1)])
 def test_a_person_is_asked(screen, members, answer, leader):
     code, text = screen("trigger elect", answer)
     assert "this is a transfer" in text
@@ -87,24 +87,24 @@ def test_a_plan_says_that_it_is_a_transfer_and_sends_nothing(raftctl, members, l
     assert members.requests == []
 
 
-@pytest.mark.parametrize("how", ["--yes", "--dry-run"])
-def test_a_script_of_an_earlier_release_is_still_refused(raftctl, members, how):
-    error = raftctl(f"elect {how} -o json", code=5).error
-    assert (error["code"], members.requests) == ("not_supported", [])
-    assert "--force" in error["hint"]
+def test_a_script_replaces_the_leader_only_with_the_name_of_the_cluster(raftctl, members):
+    error = raftctl("elect --yes -o json", code=2).error
+    assert ("transfer-leader" in error["hint"], members.requests) == (True, [])
+    raftctl(*error["hint_commands"][0][1:])
+    assert members.leader == 2
 
 
 @pytest.mark.parametrize("options", ["m1 --yes", "m1 --force --yes"])
 def test_the_leader_is_elected_already(raftctl, members, options):
     result = raftctl(f"trigger elect {options} -o json")
     assert (result.data["changed"], members.requests) == (False, [])
-    assert "--force" in result.document["warnings"][0]
+    assert "trigger elect --node 2" in result.document["warnings"][0]
 
 
 @pytest.mark.parametrize("how", ["--yes", "--dry-run"])
 @pytest.mark.parametrize(
     ("options", "down", "rule"),
-    [("m2", set(), "can-win"), ("m4 --force", set(), "target-voter"), ("m2 --force", {2}, "target-reachable")],
+    [("m4 --force", set(), "target-voter"), ("m2 --force", {2}, "target-reachable")],
 )
 def test_a_refusal_sends_nothing(raftctl, members, how, options, down, rule):
     members.down = down
@@ -123,9 +123,10 @@ def test_endpoints_that_are_down_do_not_hide_the_login_at_a_remembered_member(ra
 
 @pytest.mark.parametrize("output", ["table", "json"])
 def test_the_second_try_repeats_no_password(raftctl, members, output):
-    answer = raftctl(f"trigger elect --user root:s3cret --reason https://me:s3cret@wiki -o {output}", code=5)
+    login = "--user root:s3cret --insecure-allow-plaintext"
+    answer = raftctl(f"trigger elect {login} --reason https://me:s3cret@wiki -o {output}", code=2)
     assert "s3cret" not in answer.out + answer.err
-    assert "raftctl --user NAME:PASSWORD trigger elect" in answer.err
+    assert "raftctl --user NAME:PASSWORD " in answer.err
 
 
 def test_a_campaign_is_not_supported(raftctl, members):

@@ -33,7 +33,7 @@ def install(lab: Lab) -> str:
 
 
 def main_commands(lab: Lab) -> str:
-    lab.operator.type(f"{RAFTCTL} trigger elect --node 1 --force --yes --confirm orders")
+    lab.operator.type(f"{RAFTCTL} trigger elect --node 1 --yes --confirm orders")
     before = steps.statuses(lab)
     health, elect, purge, rejoin = shown("Run raftctl")
     lab.operator.type(health)
