@@ -150,6 +150,7 @@ TABLE: Final[Mapping[str, Meaning]] = {
     "no_space": Meaning(ExitCode.REFUSED),
     "not_in_members": Meaning(ExitCode.REFUSED),
     "not_supported": Meaning(ExitCode.REFUSED, Trait.LASTING),
+    "node_too_old": Meaning(ExitCode.REFUSED, Trait.LASTING),
     "not_voter": Meaning(ExitCode.REFUSED),
     "not_yet_supported": Meaning(ExitCode.REFUSED),
     "other_cluster": Meaning(ExitCode.REFUSED, Trait.LASTING | Trait.CANNOT_SERVE | Trait.GAP),

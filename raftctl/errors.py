@@ -119,7 +119,7 @@ class CtlError(Exception):
 
     @property
     def is_still_reading(self) -> bool:
-        """Whether a node's wait has ended while its read of the data made progress. A node before 0.8 never says so."""
+        """Whether a node's wait has ended while its read of the data made progress."""
         return self.code == "timed_out" and self.measured.get("reading") is True
 
     @property

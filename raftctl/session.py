@@ -86,6 +86,8 @@ class Session:
 
         `doctor` reports these problems itself.
         """
+        self.shows_old_nodes = False
+        """Whether the command names a node of an unsupported release, instead of refusing it. Set it before using `client`."""
         self.timeout_meaning = TimeoutMeaning()
         self.seen_lock: tuple[Observation | None, object] = None, None
         """A cache of the cluster's lock: the poll with which `runbook/lock.py` has read it, and the lock."""
@@ -344,7 +346,7 @@ class Session:
         http.access.check_endpoints(map(http.with_scheme_in_use, endpoints))
         if uses_own_credentials:
             self._warn_once_of_credentials(tls)
-        return EngineClient(http, endpoints, identity)
+        return EngineClient(http, endpoints, identity, shows_old_nodes=self.shows_old_nodes)
 
     def _own_engine_tls(self, endpoints: Sequence[str]) -> Tls:
         """Return the TLS files of the settings. If one endpoint uses TLS, every node is asked over TLS (`always`)."""

@@ -297,7 +297,7 @@ def _carry_out(session: Session, actions: Sequence[Action], outcome: _Outcome, s
             stopped_by = error
             break
         if any(result.changed and result.node == action.node for result in of_snapshots.results):
-            # An older node purges by itself after the snapshot, and then reports that the request has changed nothing.
+            # The snapshot is a change, even if the purge then finds nothing to delete.
             sent = msgspec.structs.replace(sent, reply=msgspec.structs.replace(sent.reply, changed=True))
         if sent.reply.observed:
             outcome.results.append(sent.reply)

@@ -70,9 +70,8 @@ def why_not(observed: Observation, status: NodeStatus) -> str:
         return "is recovering"
     if status.takes_no_part or observed.is_new_incarnation(status):
         return "is excluded from the cluster"
-    needed = (status.data_bytes or 0) + _FREE_BYTES_MIN
-    if not status.streams_backups and status.free_bytes is not None and status.free_bytes < needed:
-        return f"has {human_bytes(status.free_bytes)} free and needs {human_bytes(needed)}"
+    if not status.streams_backups and status.free_bytes is not None and status.free_bytes < _FREE_BYTES_MIN:
+        return f"has {human_bytes(status.free_bytes)} free and needs {human_bytes(_FREE_BYTES_MIN)}"
     return ""
 
 

@@ -133,10 +133,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """The time until the lock of `run` expires unless it is renewed, or None if the lock cannot be read."""
     backup_problem: str = ""
     """What is wrong with the last recorded backup. The text is empty if nothing is wrong."""
-    has_expiring_keys: bool = False
-    """Whether some key has a ttl. This is read only if a member is too old to expire keys."""
-    settings: Mapping[int, NodeSettings | None] = {}
-    """The settings of each node that answers; None if its version does not report them."""
+    settings: Mapping[int, NodeSettings] = {}
+    """The settings of each node that answers."""
     uses_admins_tokens: Mapping[int, bool] = {}
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
     own_clients: Sequence[Client] = ()
@@ -151,7 +149,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     retired: Mapping[int, RetiredList] = {}
     """The retired data that each node reports."""
     space: Mapping[int, Space] = {}
-    """What takes the space of the nodes that are short of it. Nodes before 0.8 do not report that."""
+    """What takes the space of the nodes that are short of it."""
     broken_links: Collection[tuple[int, int]] = ()
     """The pairs of voters that are up, of which the first cannot reach the second."""
 

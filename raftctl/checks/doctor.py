@@ -24,6 +24,7 @@ from raftctl.checks.advice import workable
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.etcd import doctor as etcd_rules
 from raftctl.checks.runs import with_run
+from raftctl.cluster.releases import TO_UPGRADE, why_too_old
 from raftctl.errors import ExitCode
 
 TITLES: Mapping[str, str] = {"life": "incarnation", "strangers": "non-members", "armed": "revert-permission"}
@@ -48,6 +49,8 @@ class Report(msgspec.Struct, frozen=True):
 
 def examine(facts: DoctorInput) -> Report:
     """Check every rule, and return the findings, the worst first."""
+    if too_old := why_too_old(facts.now.statuses):  # the other rules would advise commands that refuse such nodes
+        return Report(["versions"], [Diagnosis(Severity.BAD, too_old, TO_UPGRADE, rule="versions")])
     rules = etcd_rules.RULES if facts.now.is_etcd else _engine_rules()
     diagnoses = [
         msgspec.structs.replace(diagnosis, rule=name, fix=workable(facts.now, diagnosis.fix, facts.run))

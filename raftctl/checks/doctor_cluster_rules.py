@@ -429,22 +429,6 @@ def _engine_versions(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(Severity.INFO, evidence, fix)
 
 
-def _expiry(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report expiring keys beside members that would not delete them as the leader."""
-    older = [status.node_id for status in facts.now.of_members if not status.coordinates]
-    if not facts.has_expiring_keys or not older:
-        return
-    if facts.now.leader_id in older:
-        evidence = f"keys with a ttl do not expire, because the leader, node {facts.now.leader_id}, is older than 0.7.0"
-    else:
-        evidence = f"keys with a ttl will stay too long if a node older than 0.7.0 leads: {node_list(older)}"
-    if any(status.coordinates for status in facts.now.of_members):
-        fix = _to_finish_upgrade(facts)
-    else:  # after a downgrade, there is no upgrade to finish
-        fix = Advice("upgrade every node to 0.7.0 or later", "or delete those keys: docs/upgrade.md#older-releases")
-    yield Diagnosis(Severity.WARN, evidence, fix)
-
-
 def _to_finish_upgrade(facts: DoctorInput) -> Advice:
     if are_services(facts):
         return Advice("to finish the upgrade", Command("cluster apply", package=DIR))
@@ -484,7 +468,6 @@ RULES: Final[Mapping[str, Rule]] = {
     "token-file": _token,
     "clocks": _clocks,
     "set-aside": _set_aside,
-    "expiry": _expiry,
     "versions": _versions,
     "backup": _backup,
     "preferred-leader": _preferred_leader,

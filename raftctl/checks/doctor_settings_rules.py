@@ -31,7 +31,6 @@ _SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "kv.", "security.trusted_pro
 """Settings that should be equal on all nodes, except for `PER_NODE`. The others are specific to a node, or have a
 rule of their own.
 """
-_TOKENS_OF_SHIPPED_UNIT: Final = "/etc/raft/tokens"
 _CREDENTIALS_IN_POD: Final = "/etc/raft/secret/"
 
 
@@ -48,24 +47,13 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     else:
         yield from _differences_between_nodes(facts)
     yield from _admitted_by_owner_name(facts)
-    yield from _too_old_for_prefixes(facts)
-
-
-def _too_old_for_prefixes(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report the nodes that take limited clients for monitors. Their own refusals do not tell the reason."""
-    limited = sorted({client.line.name for client in _accepted_clients(facts) if client.line.prefixes})
-    older = [status.node_id for status in facts.now.statuses if not status.knows_prefix_rights]
-    if limited and older:
-        refuse = node_list(older, "refuses", "refuse")
-        evidence = f"{refuse} every key to {listed(limited)}, because limits to prefixes need version 0.7.0"
-        yield Diagnosis(Severity.WARN, evidence, f"upgrade {node_list(older)}")
 
 
 def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the nodes without tokens, in a cluster whose other nodes have some."""
     if not _accepted_clients(facts):
         return
-    for node, reported in _reported_settings(facts).items():
+    for node, reported in facts.settings.items():
         if not reported.clients:
             evidence = "accepts every client without a token, but other nodes require one"
             fix = Advice(_to_copy_tokens(facts, [node]), "set security.tokens in its node.toml")
@@ -88,7 +76,7 @@ def _differences_from_admins_file(facts: DoctorInput, outdated: Sequence[int]) -
 
 def _differences_between_nodes(facts: DoctorInput) -> list[Diagnosis]:
     """Report the nodes that lack clients. No node is known to be outdated, so the advice names all of them."""
-    return _missing_clients(facts, _nodes_with_tokens(facts), nodes_to_update=list(_reported_settings(facts)))
+    return _missing_clients(facts, _nodes_with_tokens(facts), nodes_to_update=list(facts.settings))
 
 
 def _missing_clients(facts: DoctorInput, nodes: Iterable[int], nodes_to_update: Sequence[int]) -> list[Diagnosis]:
@@ -102,7 +90,7 @@ def _missing_clients(facts: DoctorInput, nodes: Iterable[int], nodes_to_update: 
 
 def _nodes_by_missing_clients(facts: DoctorInput, nodes: Iterable[int]) -> dict[tuple[str, ...], list[int]]:
     """Group `nodes` by the clients that only other nodes accept. Each client is given as `NAME (ROLE)`."""
-    settings = _reported_settings(facts)
+    settings = facts.settings
     all_clients = _accepted_clients(facts)
     groups: dict[tuple[str, ...], list[int]] = {}
     for node in nodes:
@@ -148,20 +136,19 @@ def _to_replace_line(facts: DoctorInput, client: Client) -> Advice:
     """Return how to get rid of a line that admits certificates by their owner's name."""
     if facts.own_clients and client not in facts.own_clients:
         # The admin's tokens file does not have this line, so it is enough to copy that file.
-        return _to_copy_tokens(facts, _reported_settings(facts))
+        return _to_copy_tokens(facts, facts.settings)
     owner = str(client.certificate).partition(".")[0].removeprefix("client-")  # the name is `client-OWNER.DOMAIN`
     issue = Command("cert client", owner, renew=True, role=client.line.role, prefix=as_typed(client.line.prefixes) or None)
     renew = in_folder(issue, facts.certificate_folder)
     return Advice(renew, f"give {owner} the new certificate and key", _to_copy_tokens(facts))
 
 
-def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | None]) -> list[Client]:
+def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings]) -> list[Client]:
     """Return the lines that admit all certificates which `raftctl cert` ever made for one owner."""
     tls_of_nodes = [status.tls for status in observed.statuses if status.tls is not None]
     # Only under a CA of raftctl is a name of the form `client-OWNER.DOMAIN` shared by all certificates of an owner.
     domains_of_raftctl_cas = {tls.domain for tls in tls_of_nodes if tls.own_authorities}
-    known_settings = [node_settings for node_settings in settings if node_settings is not None]
-    clients = dict.fromkeys(client for node_settings in known_settings for client in node_settings.clients)
+    clients = dict.fromkeys(client for node_settings in settings for client in node_settings.clients)
     return [client for client in clients if _is_name_of_owner(client.certificate or "", domains_of_raftctl_cas)]
 
 
@@ -171,7 +158,7 @@ def _is_name_of_owner(name: str, domains: Container[str]) -> bool:
 
 
 def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
-    roles_by_node = {node: {client.role for client in one.clients} for node, one in _reported_settings(facts).items()}
+    roles_by_node = {node: {client.role for client in one.clients} for node, one in facts.settings.items()}
     without_admin = [node for node, roles in roles_by_node.items() if roles and "admin" not in roles]
     if without_admin:
         nodes_have = node_list(without_admin, "has", "have")
@@ -182,10 +169,7 @@ def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
-    reporting = _reported_settings(facts)
-    if silent := [node for node in facts.settings if node not in reporting]:
-        evidence = f"the tokens and settings of {node_list(silent)} are unknown, so they were not compared"
-        yield Diagnosis(Severity.INFO, evidence, "upgrade the nodes to version 0.3.0 or later")
+    reporting = facts.settings
     shared = {name for one in reporting.values() for name in one.settings if name.startswith(_SHARED)}
     for name in sorted(shared - PER_NODE):
         nodes_by_value = _nodes_by_value(reporting, name)
@@ -213,14 +197,9 @@ def _to_align(facts: DoctorInput, setting: str) -> Advice:
     return Advice(write, "then", Command("rolling-restart"))
 
 
-def _reported_settings(facts: DoctorInput) -> dict[int, NodeSettings]:
-    """Return the settings of the nodes whose version reports them."""
-    return {node: one for node, one in facts.settings.items() if one is not None}
-
-
 def _accepted_clients(facts: DoctorInput) -> set[Client]:
     """Return the clients that at least one node accepts."""
-    return {client for reported in _reported_settings(facts).values() for client in reported.clients}
+    return {client for reported in facts.settings.values() for client in reported.clients}
 
 
 def _revoked_clients(facts: DoctorInput) -> list[str]:
@@ -229,7 +208,7 @@ def _revoked_clients(facts: DoctorInput) -> list[str]:
 
 
 def _nodes_with_tokens(facts: DoctorInput) -> list[int]:
-    return [node for node, reported in _reported_settings(facts).items() if reported.clients]
+    return [node for node, reported in facts.settings.items() if reported.clients]
 
 
 def _outdated_nodes(facts: DoctorInput) -> list[int]:
@@ -248,12 +227,7 @@ def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int] = ()) -> Advice:
 
 def are_services(facts: DoctorInput) -> bool:
     """Return whether the nodes run under the systemd unit that `cluster apply` installs, which is the *shipped* unit."""
-    deployments = {status.deployment for status in facts.now.statuses}
-    if SHIPPED in deployments:
-        return True
-    # Before 0.5.0, a node reports no deployment, and only the path of its tokens shows the shipped unit.
-    token_paths = [reported.settings.get("security.tokens") for reported in _reported_settings(facts).values()]
-    return None in deployments and _TOKENS_OF_SHIPPED_UNIT in token_paths
+    return any(status.deployment == SHIPPED for status in facts.now.statuses)
 
 
 def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[int] = ()) -> Advice:
@@ -263,7 +237,7 @@ def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[i
         by_hand: The advice for nodes that are neither services nor pods. The path that each of `nodes` reads is added.
         setting: The setting that names the file.
     """
-    paths = {node: str(path) for node, one in _reported_settings(facts).items() if (path := one.settings.get(setting))}
+    paths = {node: str(path) for node, one in facts.settings.items() if (path := one.settings.get(setting))}
     if are_services(facts):
         return Advice(in_folder(Command("cluster apply"), facts.certificate_folder))
     if facts.now.is_in_pods or any(path.startswith(_CREDENTIALS_IN_POD) for path in paths.values()):

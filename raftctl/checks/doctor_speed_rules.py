@@ -90,7 +90,7 @@ def _voters_keeping_up(observed: Observation) -> list[int]:
 def _timeout_ms(facts: DoctorInput) -> float:
     """Return the shortest election timeout of any voter, or infinity if no voter has reported its settings."""
     voters = facts.now.membership.voters
-    of_voters = [reported for node, reported in facts.settings.items() if reported is not None and node in voters]
+    of_voters = [reported for node, reported in facts.settings.items() if node in voters]
     values = [reported.settings.get("raft.election_timeout_min_ms") for reported in of_voters]
     return min((value for value in values if isinstance(value, int)), default=math.inf)
 

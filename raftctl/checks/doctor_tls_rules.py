@@ -83,7 +83,7 @@ def _expiring_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the expiring CAs that have issued the certificates of nodes."""
     secure = _with_tls(facts)
     made_by_raftctl = _raftctl_cas_of_nodes(facts)
-    for authority in dict.fromkeys(_authority_in_use(tls) for _status, tls in secure):
+    for authority in dict.fromkeys(tls.authority for _status, tls in secure):
         if authority is None or not _is_due(authority):
             continue
         if authority not in made_by_raftctl:
@@ -109,7 +109,7 @@ def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[
         yield _expiring_certificate("the newest CA that it trusts", authority, _to_deliver_authorities(facts, node), node)
     if lacking:
         return  # every node must trust the successor before any node gets a certificate from it
-    for node in [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
+    for node in [status.node_id for status, tls in secure if tls.authority == authority]:
         yield _expiring_certificate(
             f"the CA of its certificate, {authority.subject},", authority, _renew_and_deliver(facts, node), node
         )
@@ -117,17 +117,8 @@ def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[
 
 def lasting_authorities(observed: Observation) -> set[str]:
     """Return the subjects of the CAs that issued certificates of nodes and are not due for renewal."""
-    in_use = [_authority_in_use(status.tls) for status in observed.statuses if status.tls is not None]
+    in_use = [status.tls.authority for status in observed.statuses if status.tls is not None]
     return {one.subject for one in in_use if one is not None and not _is_due(one)}
-
-
-def _authority_in_use(tls: Tls) -> Certificate | None:
-    """Return the CA that issued a node's certificate."""
-    if tls.authority is not None:
-        return tls.authority
-    # Version 0.2.0 does not report that CA. So take the one that expires last, if possible of those with the issuer's name.
-    with_issuers_name = [authority for authority in tls.authorities if authority.subject == tls.certificate.issuer]
-    return max(with_issuers_name or tls.authorities, key=lambda authority: authority.not_after, default=None)
 
 
 def _expiring_certificate(what: str, certificate: Certificate, fix: Hint, node: int | None = None) -> Diagnosis:

@@ -6,7 +6,7 @@ These rules apply to that observation and to the verdict:
 
 - `health` counts a node that does not answer raftctl towards the quorum if it has answered the leader
   within half an election timeout.
-- While the leader is stalled, `health` and `doctor` exit with code 11. Leaders before 0.5.0 and etcd do
+- While the leader is stalled, `health` and `doctor` exit with code 11. etcd does
   not measure progress, so raftctl watches a lagging member for up to 3 s.
 - If a follower has the alarm `disk_stalled` and lacks an entry, raftctl counts the follower as stalled
   at once. The status page and the metrics do so only after `stall_timeout_ms`.
@@ -26,6 +26,7 @@ from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.limits import tolerates
 from raftctl.cluster.models import Replication
 from raftctl.cluster.observation import Absence, NodeReport, Observation
+from raftctl.cluster.releases import why_too_old
 from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import STORE_IS_FULL
 from raftctl.errors import ExitCode
@@ -92,6 +93,8 @@ def health_of(observed: Observation, *besides: Check) -> Health:
         checks.append(_ok_or_degraded("revision", False, went_back(observed)))
     if observed.is_store_full:
         checks.append(_ok_or_degraded("space", False, STORE_IS_FULL))
+    if too_old := why_too_old(observed.statuses):
+        checks.append(_ok_or_degraded("release", False, too_old))
     checks += besides
     worst = max((check.condition for check in checks), key=_ORDER.index)
     return Health(worst, tuple(checks))

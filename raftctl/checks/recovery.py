@@ -585,7 +585,7 @@ def _is_of_successor(choice: Choice, url: str, status: NodeStatus) -> bool:
         return False
     if choice.cluster_id in status.continues:
         return True
-    # Nodes of 0.2.0 do not report which cluster they continue. So a node also counts if it has the address of an
+    # A cluster that was restored from a backup names no predecessor. So a node also counts if it has the address of an
     # old member and the old cluster's name, and its term shows that its cluster was made from another one.
     old_urls = {address.management for address in choice.configuration.nodes.values()}
     return url in old_urls and status.cluster == choice.cluster and has_predecessor(status.term)

@@ -78,10 +78,8 @@ def _for_stopped_engine(status: NodeStatus) -> Hint:
         return "raise the disk quota of its data directory, then restart its process unless it returns by itself"
     free = "free disk space or enlarge the disk"
     if status.full_disk is None:
-        upgrade = "or upgrade the node to 0.8 or later, which can purge its log on a full disk"
-        return Advice(
-            f"{free}, by at least {human_bytes(SPACE_RESERVE_BYTES)}, then restart its process unless it returns by itself",
-            upgrade if status.fatal is not None and not status.purges_on_full_disk else "",
+        return (
+            f"{free}, by at least {human_bytes(SPACE_RESERVE_BYTES)}, then restart its process unless it returns by itself"
         )
     if (status.free_bytes or 0) >= status.full_disk.needed_bytes:
         return "unless the node returns by itself, check the disk's quota and inodes, and restart its process"
@@ -117,7 +115,7 @@ def _purge(facts: DoctorInput, status: NodeStatus) -> Command | None:
 
 def takes_checkpoints(status: NodeStatus) -> bool:
     """Return whether the node's next snapshot is only a checkpoint of its database."""
-    return status.has_checkpoint or (status.file_bytes > 0 and len(status.membership.voters) > 2)
+    return status.snapshot_is_point or (status.file_bytes > 0 and len(status.membership.voters) > 2)
 
 
 def _snapshot_fits(status: NodeStatus, space: Space) -> bool:
@@ -157,7 +155,7 @@ def _to_delete_keys(observed: Observation, status: NodeStatus, short: Sequence[N
         return Advice()
     if _has_quorum_with_space(observed, short) or not observed.is_up(status.node_id):
         return Advice()
-    if (reserve := status.reserve) is not None and status.has_checkpoint:
+    if (reserve := status.reserve) is not None and status.snapshot_is_point:
         would_be_available = reserve.available_bytes + max(status.file_bytes, status.data_bytes or 0)
         if would_be_available < reserve.reserve_bytes:  # deleting every key would not end the refusals
             return Advice()

@@ -33,7 +33,7 @@ def enough_space(observed: Observation, target: int, *, discards: bool = False, 
         return _judge_target(status, SPACE_RESERVE_BYTES, 0, old_bytes=0, discards=discards)
     if shortage := _check_source_space(observed, source, target):
         return shortage
-    if status is None or not status.can_discard:
+    if status is None:
         old_bytes = 0
     elif old_bytes is None:
         old_bytes = _estimate_old_bytes(source, status)
@@ -53,13 +53,13 @@ def check_space_on_new_member(observed: Observation, status: NodeStatus | None) 
         return SPACE_UNKNOWN
     node = status.node_id
     free = status.free_bytes
-    is_in_memory = status.kv is not None and status.reports_file_size and not status.file_bytes
+    is_in_memory = status.kv is not None and not status.file_bytes
     received = _estimate_received_bytes(source, status)
     if observed.has_caught_up(node, math.inf):
         received = needed = 0
     elif is_in_memory:
         received = needed = _snapshot_bytes(source)
-    elif source.sends_file_to(status):
+    elif source.sends_file:
         needed = received + min(received, BULK_RESERVE_BYTES)  # as in `bulk_space.require_space`
     else:  # a database that is built from a snapshot lacks the unused pages of the leader's file
         needed = min(received, 2 * _snapshot_bytes(source))
@@ -89,13 +89,13 @@ def space_for_fewer_voters(observed: Observation, voters: Collection[int]) -> li
     warnings = []
     for status in observed.statuses:
         node, free = status.node_id, status.free_bytes
-        keeps_full_snapshot = status.snapshot is not None and not status.has_checkpoint
+        keeps_full_snapshot = status.snapshot is not None and not status.snapshot_is_point
         if node not in voters or keeps_full_snapshot or not status.file_bytes or free is None:
             continue
         size = _snapshot_bytes(status)
         needed = SPACE_RESERVE_BYTES + 2 * size
         measured = f"fewer than three voters write full snapshots; with {human_bytes(free)} free, node {node}"
-        if free < size and status.has_checkpoint:
+        if free < size and status.snapshot_is_point:
             hint = Advice(_to_free(node, needed - free), "or add another voter first")
             return [_space(False, f"{measured} would stop", needed, hint)]
         if free < needed:
@@ -125,10 +125,10 @@ def space_after_purge(observed: Observation, source: NodeStatus, upto: int, behi
 
 def _estimate_received_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
     """Return the space that the source's data takes on the target."""
-    if target is not None and source.sends_file_to(target):
-        return _database_bytes(source)
+    if target is not None and source.sends_file:
+        return source.file_bytes
     # The target keeps a full snapshot beside the database that it builds from that snapshot.
-    return _database_bytes(source) + _snapshot_bytes(source)
+    return source.file_bytes + _snapshot_bytes(source)
 
 
 def _estimate_need_on_target(observed: Observation, source: NodeStatus, target: NodeStatus | None) -> int:
@@ -139,7 +139,7 @@ def _estimate_need_on_target(observed: Observation, source: NodeStatus, target: 
 
 
 def _estimate_need_on_source(source: NodeStatus, target: NodeStatus | None) -> int:
-    writes_full_snapshot = source.has_checkpoint and (target is None or not source.sends_file_to(target))
+    writes_full_snapshot = source.snapshot_is_point and (target is None or not source.sends_file)
     return BULK_RESERVE_BYTES + (_snapshot_bytes(source) if writes_full_snapshot else 0)
 
 
@@ -152,10 +152,6 @@ def _get_reserve_bytes(source: NodeStatus, target: NodeStatus | None) -> int:
 def _snapshot_bytes(node: NodeStatus) -> int:
     counts = node.kv or KeyValueCounts()
     return counts.bytes + _ROW_BYTES * counts.keys
-
-
-def _database_bytes(node: NodeStatus) -> int:
-    return node.file_bytes if node.reports_file_size else _snapshot_bytes(node)
 
 
 def _estimate_old_bytes(source: NodeStatus, target: NodeStatus) -> int:

@@ -11,7 +11,6 @@ from raftctl.cli.exit_codes import EXIT_CODES
 from raftctl.command_table import COMMANDS, PANELS, PREFERRED, example_of, panel_of
 from raftctl.commands.options import GLOBAL_PANEL
 from raftctl.deadline import timeout_meaning_of
-from raftctl.output.document import FORMER_NAMES
 
 
 def reference(root: Any, context: Any, *, with_exit_codes: bool = True) -> str:
@@ -22,7 +21,6 @@ def reference(root: Any, context: Any, *, with_exit_codes: bool = True) -> str:
 def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
     yield from _common(root, context)
     yield from exit_codes
-    yield from _former_names()
     commands: dict[str, Any] = root.commands
     for panel in PANELS:
         yield from [f"## {panel}", ""]
@@ -92,14 +90,6 @@ def _common(root: Any, context: Any) -> Iterator[str]:
 def _exit_codes() -> Iterator[str]:
     yield from ["## Exit codes", "", "| code | meaning |", "|---|---|"]
     yield from (f"| {code.value} | {meaning} |" for code, meaning in EXIT_CODES.items())
-    yield ""
-
-
-def _former_names() -> Iterator[str]:
-    yield from ["## Deprecated names in JSON", "", "`-o json` prints these fields under their new and old names.", ""]
-    yield from ["| document | field | deprecated |", "|---|---|---|"]
-    for kind, names in FORMER_NAMES.items():
-        yield from (f"| `{kind}` | `{name}` | `{former}` |" for name, former in names.items())
     yield ""
 
 

@@ -14,7 +14,6 @@ from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
 from raftctl.client.replies import code_of
 from raftctl.client.transport import StatusError
-from raftctl.config.warning import warn
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 
@@ -45,8 +44,8 @@ def send_to_node(
     """Return the reply of `node`, whatever its status. Thread-safe.
 
     Raises:
-        CtlError: As `Http.send`; `unreachable` if only other nodes answer; `needs_attention` if another node,
-            which is too old to refuse the request, has carried out a change.
+        CtlError: As `Http.send`; `unreachable` if only other nodes answer; `needs_attention` if another node has
+            carried out a change.
     """
     named = {**(headers or {}), "x-raft-node": str(node)}
     for _ in range(TRIES_MAX):
@@ -57,7 +56,7 @@ def send_to_node(
         if is_from_node:
             return reply
         # Another node has answered. A read can always be repeated, but a change only if that node has refused it.
-        if method != "GET" and reply.status < 300:  # only a node before 0.3 carries out a request that names another
+        if method != "GET" and reply.status < 300:  # a proxy has dropped the header of the request
             message = f"{method} {url} was meant for node {node}, but node {answering} has carried it out"
             raise CtlError("needs_attention", message, hint=Advice(see("status"), f"then {_HINT}"))
         if method != "GET" and reply.status >= 500:
@@ -86,27 +85,6 @@ def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str]
     raise CtlError("unreachable", f"requests to {url} reach other nodes, but never node {node}", hint=_HINT)
 
 
-def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None:
-    """Check that a change may be sent to an address that is not the node's own address.
-
-    The check is for clusters with nodes before 0.3, which carry out requests that name another node. It warns
-    if no node answers, because nothing is then known about the address.
-
-    Raises:
-        CtlError: `other_node` if the address leads to several nodes.
-    """
-    search = Search(http, f"{url}/v1/status", nodes=1, first_node=node, is_balancer=is_balancer)
-    if search.finds_second_node():
-        message = f"{url} leads to several nodes, and a node older than 0.3 might carry out the change that is meant for node {node}"
-        raise CtlError("other_node", message, unchanged=True, hint=_HINT)
-    if not search.has_met_node:
-        warn(
-            f"raftctl could not check that {url} leads only to node {node}, "
-            "and another node that is older than 0.3 might carry out the change",
-            _HINT,
-        )
-
-
 class Search:
     """Polls one URL repeatedly, to reach each of the nodes that may be behind the URL.
 
@@ -119,20 +97,12 @@ class Search:
     def __init__(self, http: Http, url: str, nodes: int, *, first_node: int, is_balancer: bool) -> None:
         self.is_balancer = is_balancer
         self.tries = 0
-        self.has_met_node = False
         self._http = http
         self._url = url
         self._expected_nodes = nodes
         self._ids_met = {str(first_node)}
         """The ids of the nodes that have answered, as their header `x-raft-node` gives them."""
         self._deadline = Deadline(max(http.full_timeout_s, 0.001))
-
-    def finds_second_node(self) -> bool:
-        """Search until the URL is known to be a balancer, or the search ends. Return whether it is one."""
-        while not self.is_balancer:
-            if self.next() is None:
-                return False
-        return True
 
     def next(self) -> Reply | CtlError | None:
         """Return another reply, or None when the search should end."""
@@ -144,7 +114,6 @@ class Search:
         except CtlError as error:
             return error
         if (answering := reply.headers.get("x-raft-node")) is not None:
-            self.has_met_node = True
             self._ids_met.add(answering)
         if len(self._ids_met) > 1:
             self.is_balancer = True

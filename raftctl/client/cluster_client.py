@@ -25,7 +25,6 @@ from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
 from raftctl.client.key_protocol import duration, escaped
 from raftctl.client.parallel import ask_each
-from raftctl.client.progress import ProgressSampler
 from raftctl.client.replies import (
     decoded,
     not_an_endpoint,
@@ -37,7 +36,7 @@ from raftctl.cluster import models
 from raftctl.cluster.models import Address, EngineRun, Expect, LogId, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.errors import CtlError, ignoring, or_error
+from raftctl.errors import CtlError, or_error
 
 T = TypeVar("T")
 
@@ -58,12 +57,16 @@ _DISK_WAIT_S: Final = 5.0
 
 
 class HttpClusterClient:
-    """The requests of raft_engine, except those for keys. It is not thread-safe."""
+    """The requests of raft_engine, except those for keys. It is not thread-safe.
 
-    def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
+    It refuses the nodes of unsupported releases, unless it is for a command that `shows_old_nodes`.
+    """
+
+    def __init__(
+        self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None, *, shows_old_nodes: bool = False
+    ) -> None:
         self._http = http
-        self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
-        self._progress = ProgressSampler(http.deadline)
+        self._nodes = Discovery(http, endpoints, identity or ClusterIdentity(), refuses_old_nodes=not shows_old_nodes)
 
     def close(self) -> None:
         self._http.close()
@@ -74,7 +77,7 @@ class HttpClusterClient:
         return name
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
-        return self._progress.observe(lambda: self._nodes.observe(full_timeout_for=full_timeout_for))
+        return self._nodes.observe(full_timeout_for=full_timeout_for)
 
     def stay_with_cluster(self) -> None:
         """Do not follow the nodes into a new cluster, as after a recovery, because a plan relies on this one's revisions."""
@@ -120,11 +123,9 @@ class HttpClusterClient:
         """Return the directories with retired data of each node, or its error."""
         return self._get_each(nodes, "/v1/node/retired", models.RetiredList)
 
-    def check_log(self, node: int, *, wait_s: float) -> list[str] | None:
-        """Make a node read its whole log, and return the problems. Return None for a node before 0.5, which cannot."""
-        with ignoring("not_found"):
-            return self._call(node, "GET", "/v1/check-log", models.LogCheck, wait_s=wait_s).problems
-        return None
+    def check_log(self, node: int, *, wait_s: float) -> list[str]:
+        """Make a node read its whole log, and return the problems."""
+        return self._call(node, "GET", "/v1/check-log", models.LogCheck, wait_s=wait_s).problems
 
     def metrics(self, nodes: Sequence[int]) -> Mapping[int, bytes | CtlError]:
         """Return each node's metrics in the Prometheus text format, or the node's error."""
@@ -197,7 +198,7 @@ class HttpClusterClient:
         return self._act_on_leader("/v1/trigger/heartbeat", {}, None, wait_s)
 
     def snapshot(self, node: int, *, keep_log: bool = False, wait_s: float) -> models.ActionReply:
-        return self._act(node, "/v1/trigger/snapshot", {"keep_log": True} if keep_log else {}, None, wait_s)
+        return self._act(node, "/v1/trigger/snapshot", {"keep_log": keep_log}, None, wait_s)
 
     def purge_log(self, node: int, upto: int, *, strict: bool, expect: Expect | None, wait_s: float) -> models.ActionReply:
         return self._act(node, "/v1/trigger/purge-log", {"upto": upto, "strict": strict}, expect, wait_s)
@@ -262,14 +263,12 @@ class HttpClusterClient:
 
     def prepare_digest(self, node: int, side: str, *, early_copy: bool = False) -> None:
         """Tell the `source` or the `target` of a rebuild that the next marker entry begins that rebuild."""
-        body = {"side": side, "early_copy": True} if early_copy else {"side": side}  # nodes before 0.7 refuse the field
+        body = {"side": side, "early_copy": early_copy}
         self._call(node, "POST", "/v1/digest/prepare", bytes, body)
 
     def prepare_quick_digest(self, node: int, side: str, *, keep_state: bool = False, early_copy: bool = False) -> bool:
-        """Do the same for a quick comparison, and return whether the node takes part. A node before 0.8 refuses."""
-        body: dict[str, object] = {"side": side, "quick": True, "keep_state": keep_state}
-        if early_copy:
-            body["early_copy"] = True
+        """Do the same for a quick comparison, and return whether the node takes part."""
+        body = {"side": side, "quick": True, "keep_state": keep_state, "early_copy": early_copy}
         return self._call(node, "POST", "/v1/digest/prepare", models.PrepareDigestReply, body).prepared
 
     def offer_digest(self, node: int, of_source: models.DigestReply) -> None:
@@ -286,9 +285,8 @@ class HttpClusterClient:
         return self._call(leader, "POST", "/v1/node/early-copy-source", models.CopySource, {"index": index})
 
     def drop_cache(self, node: int, *, wait_s: float) -> None:
-        """Let a node's next digest read its disk. A node before 0.8 cannot do that."""
-        with ignoring("not_found"):
-            self._call(node, "POST", "/v1/node/drop-cache", bytes, {}, wait_s=wait_s)
+        """Let a node's next digest read its disk."""
+        self._call(node, "POST", "/v1/node/drop-cache", bytes, {}, wait_s=wait_s)
 
     def discard_early_copy(self, node: int) -> None:
         self._call(node, "POST", "/v1/node/discard-early-copy", bytes, {}, wait_s=_DISCARD_WAIT_S)
@@ -309,7 +307,7 @@ class HttpClusterClient:
         """
         body = {"confirm_node": node, "confirm_cluster": cluster, "recover_until": recover_until, "reason": reason}
         if expect_run is not None:
-            body["expect_life"] = expect_run  # the HTTP API calls a run of the engine a life
+            body["expect_engine_run"] = expect_run
         return self._call(node, "POST", "/v1/node/wipe", models.WipeReply, body, wait_s=_DISK_WAIT_S)
 
     def restore(self, node: int, *, cluster: str, retired: str) -> models.RestoreReply:
@@ -323,9 +321,7 @@ class HttpClusterClient:
         return self._call(node, "POST", "/v1/node/retire", models.ActionReply, body, wait_s=_DISK_WAIT_S)
 
     def remove_retired(self, node: int, *, cluster: str, retired: str, discard: bool = False) -> models.ActionReply:
-        body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired}
-        if discard:  # nodes before 0.5.0 refuse the field
-            body["discard"] = True
+        body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired, "discard": discard}
         return self._call(node, "POST", "/v1/node/remove-retired", models.ActionReply, body, wait_s=_PART_WITHIN_S)
 
     # -- backups -----------------------------------------------------------------------------------
@@ -337,11 +333,9 @@ class HttpClusterClient:
             stale: The node does not ask a quorum.
             skip_damaged: The backup holds only the node's intact keys.
         """
-        query = f"?wait={duration(wait_s)}"
-        body = {"stale": stale} | ({"skip_damaged": True} if skip_damaged else {})
-        with ignoring("not_found"):  # version 0.2 has only `/v1/backup`
-            return self._call(node, "POST", f"/v1/backup-stream{query}", models.BackupReply, body, wait_s=wait_s)
-        return self._call(node, "POST", f"/v1/backup{query}", models.BackupReply, body, wait_s=wait_s)
+        path = f"/v1/backup-stream?wait={duration(wait_s)}"
+        body = {"stale": stale, "skip_damaged": skip_damaged}
+        return self._call(node, "POST", path, models.BackupReply, body, wait_s=wait_s)
 
     def backup_part(self, node: int, backup_id: str, begin: int, count: int, *, wait_s: float) -> models.BackupPart:
         """Return at most `count` bytes from `begin`.
@@ -407,7 +401,7 @@ class HttpClusterClient:
         wait_s: float = 0.0,
     ) -> T:
         """Return the decoded reply of `node`."""
-        url = self._nodes.url_of(node) if method == "GET" else self._nodes.url_to_change(node)
+        url = self._nodes.url_of(node)
         return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
 
     def _call_leader(

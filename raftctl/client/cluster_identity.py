@@ -10,8 +10,7 @@ reached before, the cluster of most endpoints. A remembered id gives way only to
 same name that reports that it continues the old cluster, or that has the same nodes at the same addresses. If
 the endpoints are divided and nothing decides, no change is sent.
 
-Every request but a status poll carries the id, and nodes refuse requests for another cluster. Nodes of 0.1.0
-do not check the id, so their status is compared first.
+Every request but a status poll carries the id, and nodes refuse requests for another cluster.
 Source: docs/configuration.md (cluster-id).
 """
 

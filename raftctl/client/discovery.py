@@ -29,13 +29,13 @@ last poll, also after a redirect.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
 from raftctl.advice import see
-from raftctl.client.addressing import Search, check_is_safe
+from raftctl.client.addressing import Search
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Reply
@@ -45,6 +45,7 @@ from raftctl.client.replies import converted, decode_status, decoded, failure
 from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
+from raftctl.cluster.releases import refuse_old_nodes
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import IS_IT_THERE, CtlError, or_error
 from raftctl.text import printable
@@ -81,8 +82,11 @@ class _Whereabouts(NamedTuple):
 class Discovery:
     """The URLs of the nodes, and the leader, according to the last poll. Not thread-safe."""
 
-    def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity) -> None:
+    def __init__(
+        self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity, *, refuses_old_nodes: bool = False
+    ) -> None:
         self._http = http
+        self._refuses_old_nodes = refuses_old_nodes
         self.identity = identity
         http.identity = identity
         self._strangers: dict[str, CtlError] = {}
@@ -102,8 +106,15 @@ class Discovery:
         `get` returns this error at once, so that later polls do not wait for that home again.
         """
         self._leader: int | None = None
-        self._has_old_nodes = False
-        """Whether any node is too old to refuse a request that is addressed to another node."""
+        self._must_judge_release = refuses_old_nodes
+        """Whether no node's release has been judged yet, although that is required."""
+
+    def admit(self, statuses: Collection[NodeStatus]) -> None:
+        """Refuse nodes of unsupported releases, unless this client only shows them."""
+        if self._refuses_old_nodes:
+            refuse_old_nodes(statuses)
+        if statuses:
+            self._must_judge_release = False
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         """Poll all endpoints and, as soon as an endpoint answers, the members that are not endpoints.
@@ -138,6 +149,7 @@ class Discovery:
 
         observed = Observation(nodes=tuple(_reports(outcomes, whereabouts)), balancers=tuple(sorted(self.balancers)))
         check_all_were_asked(observed)
+        self.admit(observed.statuses)
         self._remember(observed)
         return observed
 
@@ -398,7 +410,6 @@ class Discovery:
             any_balancer = min(answering_urls)
             self.urls |= {node: any_balancer for node in self._home_by_id if observed.status(node) is None}
         self._leader = observed.leader_id
-        self._has_old_nodes |= any(not status.checks_addressee for status in observed.statuses)
 
     # -- for requests that no poll precedes ---------------------------------------------------------
 
@@ -411,6 +422,12 @@ class Discovery:
         statuses, has_majority = self._ask_until_majority()
         self._update_identity(statuses, is_sure=saves and has_majority)
         return statuses
+
+    def admit_unless_polled(self, url: str) -> None:
+        """Ask a node for its release, unless some status has been seen. A proxy may hide the status, which is no error."""
+        if self._must_judge_release:
+            self.statuses_at([url], is_poll=True)
+            self._must_judge_release = False
 
     def _ask_until_majority(self) -> tuple[dict[str, NodeStatus], bool]:
         """Return the statuses of the quickest endpoints, and whether most endpoints have reported the same cluster."""
@@ -446,6 +463,7 @@ class Discovery:
         """Return the status at each URL, of whichever cluster, or why there is none."""
         within_s = self._http.poll_timeout_s if is_poll else self._http.full_timeout_s
         outcomes = self._ask_all([url.rstrip("/") for url in urls], within_s)
+        self.admit(_statuses(outcomes).values())
         return {url: _status_or_error(outcomes[url.rstrip("/")]) for url in urls}
 
     def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:
@@ -510,13 +528,6 @@ class Discovery:
             known = ", ".join(map(str, sorted(self.urls))) or "none answered"
             raise CtlError("node_not_found", f"there is no node {node}; known nodes: {known}", hint=see("nodes"))
         return self._prefer_home(node, url)
-
-    def url_to_change(self, node: int) -> str:
-        """Return the URL of a node, as `url_of` does, for a change that no other node may carry out."""
-        url = self.url_of(node)
-        if self._has_old_nodes and url != self._home_by_id.get(node):
-            check_is_safe(self._http, node, url, is_balancer=url in self.balancers)
-        return url
 
     def _prefer_home(self, node: int, url: str) -> str:
         """Return the member's own URL if the node answers there, else `url`, which may be a

@@ -70,7 +70,7 @@ class ClusterClient(Protocol):
         """
 
     def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, NodeSettings | CtlError]:
-        """Return the settings of each node, or its error; nodes of version 0.2.0 have an error, and etcd has no entry.
+        """Return the settings of each node, or its error. On etcd, the result is empty.
 
         Args:
             tokens_tag: Only an admin may pass this tag. A node with different tokens then has the error

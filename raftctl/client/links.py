@@ -16,9 +16,7 @@ _TIME_FOR_PROBES_S: Final = 8.0
 def with_links(client: ClusterClient, observed: Observation) -> Observation:
     """Return the poll with the links that fail twice. A busy machine may miss one reply."""
     members = [node for node in observed.membership.members if observed.is_up(node) and observed.moved_from(node) is None]
-    # Old nodes probe only the management addresses, which proves nothing about the links that elections use.
-    old_nodes = {status.node_id for status in observed.statuses if not status.probes_raft_addresses}
-    links = frozenset(link for link in itertools.permutations(members, 2) if link[0] not in old_nodes)
+    links = frozenset(itertools.permutations(members, 2))
     return observed.with_broken_links(_failing(client, _failing(client, links)))
 
 

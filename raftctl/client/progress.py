@@ -61,7 +61,7 @@ def _with_stalled(observed: Observation, nodes: list[int]) -> Observation:
 
 
 class ProgressSampler:
-    """Measures `waiting_ms` and `stalled_members` for leaders that do not report them: etcd, and versions before 0.5."""
+    """Measures `waiting_ms` and `stalled_members` for the leader of etcd, which does not report them."""
 
     def __init__(self, deadline: Deadline) -> None:
         self._deadline = deadline

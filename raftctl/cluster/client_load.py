@@ -51,7 +51,7 @@ class Load(msgspec.Struct, frozen=True):
 
 
 def counts_in(metrics: bytes) -> Counts | None:
-    """Return the counts in a node's metrics, or None for a node before 0.8, which does not count."""
+    """Return the counts in a node's metrics, or None if the text has none, as when the node has not answered."""
     if _DECLARATION not in metrics:
         return None
     counts: Counts = defaultdict(Counter)

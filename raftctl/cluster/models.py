@@ -11,14 +11,12 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.entry_waits import own_position
 from raft_engine.common.key_groups import KeyGroup
 from raft_engine.common.run_record import RunSummary
 from raft_engine.common.settings.deployment import Deployment
 from raft_engine.common.settings.token_lines import TokenLine, client_of
-from raftctl.cluster.node_hints import Hinted
-from raftctl.cluster.released_hints import split_detail
+from raftctl.cluster.node_hints import Hinted, split_fatal
 from raftctl.cluster.states import Flow, State
 from raftctl.cluster.wording import replication_state
 
@@ -211,7 +209,7 @@ class TlsFailure(Hinted, frozen=True):
 class Tls(msgspec.Struct, frozen=True):
     """The TLS state of a node.
 
-    `intermediates` and `authority` vouch for `certificate`. Version 0.2.0 reports neither field.
+    `intermediates` and `authority` vouch for `certificate`.
 
     Attributes:
         peers: The certificates that other nodes presented.
@@ -280,10 +278,8 @@ class SetAside(msgspec.Struct, frozen=True):
     hint: str = ""
 
 
-class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_state": "birth"}):
+class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """What a node reports of itself. `replication` is None on a node that does not lead.
-
-    `bootstrap_state` is read from `birth`, which nodes of every version send.
 
     Attributes:
         excluded: The code of the alarm that excludes the node from every quorum.
@@ -403,17 +399,17 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     @property
     def takes_no_part(self) -> bool:
         """Whether the node is excluded from every quorum, for example because its directory is an older copy."""
-        return (self.excluded or exclusion(alarm.code for alarm in self.alarms)) is not None
+        return self.excluded is not None
 
     @property
     def failure(self) -> str:
         """The error that has stopped the engine, without its remedy, or ""."""
-        return split_detail(self.fatal or "", "")[0]
+        return split_fatal(self.fatal or "")[0]
 
     @property
     def remedy(self) -> str:
         """What the node advises against its `failure`, or ""."""
-        return split_detail(self.fatal or "", "")[1]
+        return split_fatal(self.fatal or "")[1]
 
     @property
     def directory_gone(self) -> bool:
@@ -430,98 +426,24 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         """The word for data that is not intact. A failed read proves no damage."""
         return "unreadable" if self.has_alarm("state_unreadable") else "damaged"
 
-    def _is_before(self, release: str) -> bool:
-        """Return whether the node runs a release before this one. Other modules ask for a capability by its name."""
-        minor = int(release.removeprefix("0."))
-        earlier_releases = tuple(f"0.{earlier}." for earlier in range(1, minor))
-        return self.version.startswith(earlier_releases)
-
-    @property
-    def reads_settings_with_engine(self) -> bool:
-        """Whether the node reads node.toml at every start of its engine, and not only when its process starts."""
-        return not self._is_before("0.2")
-
-    @property
-    def probes_raft_addresses(self) -> bool:
-        """Whether the node asks its peers at their raft addresses, and not at their management addresses."""
-        return not self._is_before("0.2")
-
-    @property
-    def checks_addressee(self) -> bool:
-        """Whether the node refuses a request that names another node."""
-        return not self._is_before("0.3")
-
     @property
     def streams_backups(self) -> bool:
-        """Whether the node sends a backup without writing a snapshot to its disk. Only the key-value store does."""
-        return self.kv is not None and not self._is_before("0.3")
-
-    @property
-    def can_discard(self) -> bool:
-        """Whether the node's version can delete retired data before the node has caught up."""
-        return not self._is_before("0.5")
-
-    @property
-    def coordinates(self) -> bool:
-        """Whether the node's version has watches and expiring keys, on which locks are built."""
-        return not self._is_before("0.7")
-
-    @property
-    def purges_on_full_disk(self) -> bool:
-        """Whether the node's version can purge its log after a full disk has stopped its engine."""
-        return not self._is_before("0.8")
-
-    @property
-    def can_keep_log(self) -> bool:
-        """Whether the node's version can take a snapshot without purging its log afterwards."""
-        return not self._is_before("0.9")
-
-    @property
-    def knows_early_copies(self) -> bool:
-        """Whether the node's version can send or fetch the leader's database before a wipe."""
-        return not self._is_before("0.7")
-
-    @property
-    def knows_prefix_rights(self) -> bool:
-        """Whether the node's version gives keys to a client that is limited to prefixes."""
-        return not self._is_before("0.7")
+        """Whether the node sends a backup without writing a snapshot to its disk. The node of an application does not."""
+        return not self.application
 
     @property
     def file_bytes(self) -> int:
-        """The size of the database file. It is 0 if the node has no such file, or does not report its size."""
+        """The size of the database file. It is 0 if the node has no such file."""
         return self.kv.file_bytes if self.kv is not None else 0
-
-    @property
-    def reports_file_size(self) -> bool:
-        return not self._is_before("0.4")
-
-    @property
-    def has_checkpoint(self) -> bool:
-        """Whether the node's snapshot is only a checkpoint of its database. Release 0.3 has one, but does not say so."""
-        return self.snapshot_is_point or self.version.startswith("0.3.")
 
     def runs_other_program_than(self, other: NodeStatus) -> bool:
         """Return whether two nodes of an application may have different digests for the same state."""
-        if self.application and other.application:
-            return self.application != other.application
-        # Release 0.4 does not report its application, and hashes the application's state in another way.
-        only_one_reports = bool(self.application or other.application)
-        only_one_is_old = self._is_before("0.5") != other._is_before("0.5")
-        return only_one_reports and only_one_is_old
+        return bool(self.application and other.application) and self.application != other.application
 
-    def sends_file_to(self, target: NodeStatus) -> bool:
-        """Return whether this leader would send its database file to a node, and not a full snapshot."""
-        if not self.has_checkpoint:
-            return False
-        has_no_database_file = self.reports_file_size and not self.file_bytes
-        if has_no_database_file:
-            return False
-        lacks_page_checksums = self.has_alarm("state_unchecked")
-        if self._is_before("0.5") and lacks_page_checksums:
-            return False
-        if self._is_before("0.4") or target._is_before("0.4"):  # the file's format changed with release 0.4
-            return self.version == target.version
-        return True
+    @property
+    def sends_file(self) -> bool:
+        """Whether this leader would send its database file to a node, and not a full snapshot."""
+        return self.snapshot_is_point and self.file_bytes > 0
 
     @property
     def cannot_start(self) -> bool:
@@ -606,11 +528,7 @@ class Client(msgspec.Struct, frozen=True):
     @property
     def line(self) -> TokenLine:
         """The client with its real name, role and prefixes."""
-        try:
-            client = client_of(self.role, self.name)
-        except ValueError:  # a node before 0.7 accepts any name
-            client = TokenLine(self.role, self.name)
-        return client._replace(host=self.certificate or "")
+        return client_of(self.role, self.name)._replace(host=self.certificate or "")
 
 
 class NodeSettings(msgspec.Struct, frozen=True):
@@ -621,7 +539,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
 
 class DigestReply(msgspec.Struct, frozen=True):
-    """The digest of a node. `program` is the version of the state machine, and is empty on etcd and before 0.4.0."""
+    """The digest of a node. `program` is the version of the state machine, and is empty on etcd."""
 
     index: int
     digest: str
@@ -799,12 +717,6 @@ class Problem(Hinted, frozen=True, kw_only=True):
     rule_ids: tuple[str, ...] = ()
     measured: dict[str, object] = msgspec.field(default_factory=dict)
     duplicate: bool = False
-
-    def __post_init__(self) -> None:
-        if self.hint_steps is None:  # a node before 0.4.0 may append its hint to the detail
-            detail, hint = split_detail(self.detail, self.hint)
-            msgspec.structs.force_setattr(self, "detail", detail)
-            msgspec.structs.force_setattr(self, "hint", hint)
 
 
 class Expect(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -14,7 +14,6 @@ from collections.abc import Sequence
 import msgspec
 
 from raftctl.advice import Advice, Command, EngineCommand, Step, Words
-from raftctl.cluster.released_hints import steps_in
 from raftctl.command_table import COMMANDS, PREFERRED
 
 
@@ -26,18 +25,22 @@ class HintStep(msgspec.Struct, frozen=True):
 
 
 class Hinted(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of a reply that has a hint. Nodes before 0.4.0 send no `hint_steps`."""
+    """A part of a reply that has a hint."""
 
     hint: str = ""
-    hint_steps: Sequence[HintStep] | None = None
+    hint_steps: Sequence[HintStep] = ()
 
     @property
     def advice(self) -> Advice:
-        if self.hint_steps is None:
-            steps = [_step(text, words) for text, words in steps_in(self.hint)]
-        else:
-            steps = [_step(sent.text, sent.command) for sent in self.hint_steps]
-        return Advice(*steps)
+        if not self.hint_steps:
+            return Advice(self.hint)
+        return Advice(*(_step(sent.text, sent.command) for sent in self.hint_steps))
+
+
+def split_fatal(fatal: str) -> tuple[str, str]:
+    """Return the error in a status's `fatal`, and the remedy with which a storage error ends."""
+    error, _, remedy = fatal.partition("; hint: ")
+    return error, remedy
 
 
 def _step(text: str, words: Sequence[str]) -> Step:

@@ -18,6 +18,7 @@ import msgspec
 from raftctl.client.addressing import send_to_node
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.client.discovery import Discovery
 from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
 from raftctl.client.key_protocol import condition, decode_value, duration, escaped, list_path
@@ -39,7 +40,7 @@ class _CommandCaller(Caller):
     """Sends with `Http`, which keeps the command's deadline, and records changes for the audit log and for Ctrl-C.
 
     Attributes:
-        balancers: The endpoints at which a poll has met several nodes.
+        nodes: Knows the balancers, and judges the releases of the nodes.
         before_write: Gets the URL of each attempt of a write, unless an earlier attempt may have taken effect.
             It may read keys, and its error is that of the attempt. Only a call that fails takes the write's time.
     """
@@ -47,10 +48,11 @@ class _CommandCaller(Caller):
     http: Http
     members: Members
     poll: Callable[[], object]
-    balancers: set[str]
+    nodes: Discovery
     before_write: Callable[[str], None] | None = None
 
     async def _attempt(self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
+        self.nodes.admit(self.members.statuses.copy().values())  # a late probe may add to them meanwhile
         if request.is_write and not call.may_be_written and self.before_write is not None:
             begun = self.driver.now()
             self.before_write(url)
@@ -63,9 +65,12 @@ class _CommandCaller(Caller):
             headers["idempotency-key"] = call.request_id
         # At a balancer, the request names the leader, and is repeated until it reaches that node.
         leader = self.members.leader
-        send = partial(send_to_node, self.http, leader) if leader and url in self.balancers else self.http.send
+        send = partial(send_to_node, self.http, leader) if leader and url in self.nodes.balancers else self.http.send
         path = add_time_limits(request, retries, self.driver.now())
-        return send(request.method, url + path, body=request.body, headers=headers, within_s=retries.attempt_s)
+        reply = send(request.method, url + path, body=request.body, headers=headers, within_s=retries.attempt_s)
+        if not call.needs_leader and "x-raft-node" in reply.headers:  # no probe precedes a read at the only endpoint
+            self.nodes.admit_unless_polled(url)
+        return reply
 
     async def _rediscover(self, call: Call, retries: Retries) -> bool:
         """Also repeat the first round if a URL may only have been slow, or if it may be a balancer that hides the leader.
@@ -94,8 +99,10 @@ class EngineClient(HttpClusterClient):
     A request for keys without a `call` tries each node once, and waits for no election.
     """
 
-    def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
-        super().__init__(http, endpoints, identity)
+    def __init__(
+        self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None, *, shows_old_nodes: bool = False
+    ) -> None:
+        super().__init__(http, endpoints, identity, shows_old_nodes=shows_old_nodes)
         driver = ThreadDriver(http.transport)
         self._members = Members(self._nodes.endpoints, http, self._nodes.identity, driver.now)
         self.caller = _CommandCaller(
@@ -109,7 +116,7 @@ class EngineClient(HttpClusterClient):
             http=http,
             members=self._members,
             poll=self.observe,
-            balancers=self._nodes.balancers,
+            nodes=self._nodes,
         )
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:

@@ -37,6 +37,7 @@ class Members(Endpoints):
         silent: The URLs that did not answer their last probe, or led to another cluster. The value is whether that was
             the first failure, after which a URL may only be slow.
         is_long_running: Whether to look for changes of the members in the background.
+        statuses: The last status of each node of the cluster that has answered.
     """
 
     def __init__(self, endpoints: Sequence[str], http: Http, identity: ClusterIdentity, now: Callable[[], float]) -> None:
@@ -54,6 +55,7 @@ class Members(Endpoints):
         self.leader = 0
         self.silent: dict[str, bool] = {}
         self.is_long_running = False
+        self.statuses: dict[int, NodeStatus] = {}
 
     @property
     def member_urls(self) -> dict[int, str]:
@@ -180,6 +182,7 @@ class Members(Endpoints):
 
     def _learn(self, url: str, status: NodeStatus) -> None:
         self.note_revision(status.cluster_id, index_of(status.applied), self._now())
+        self.statuses[status.node_id] = status
         self._reached_at[status.node_id] = url
         self._advertised_by[status.advertised.management.rstrip("/")] = status.node_id
         newest = self._newest.get(self._identity.id, status)

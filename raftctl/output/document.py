@@ -9,7 +9,7 @@ import json
 import re
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -18,11 +18,6 @@ from raftctl.advice import Advice, Hint
 from raftctl.errors import CtlError
 
 SCHEMA: Final = "raftctl/v1"
-FORMER_NAMES: Final[Mapping[str, Mapping[str, str]]] = {
-    "explanation": {"data_to_send": "shipments", "candidates": "chances", "failure_tolerance": "tolerance"},
-    "top": {"last_ack_ms_ago": "heard_ms", "last_quorum_acked_ms_ago": "quorum_heard_ms"},
-}
-"""By kind of document: fields that are printed under a deprecated name as well."""
 _CONTROL_CHARACTERS: Final = r"[\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
 
 
@@ -96,25 +91,14 @@ def with_changed(plain: dict[str, Any]) -> dict[str, Any]:
 
 def document(kind: str, context: str | None, plain: object, warnings: Sequence[str], observed_at: str) -> dict[str, Any]:
     """Return the document for stdout. `plain` is the result of `with_advice`."""
-    item_kind = kind.removesuffix("s")  # the kind of a list is the plural of its items' kind
-    former = FORMER_NAMES.get(item_kind)
     return {
         "schema": SCHEMA,
         "kind": kind,
         "context": context,
         "observed_at": observed_at,
-        "data": plain if former is None else _with_former_names(plain, former),
+        "data": plain,
         "warnings": list(warnings),
     }
-
-
-def _with_former_names(data: object, former: Mapping[str, str]) -> object:
-    if isinstance(data, list):
-        return [_with_former_names(item, former) for item in data]
-    if not isinstance(data, dict):
-        return data
-    named = {name: _with_former_names(value, former) for name, value in data.items()}
-    return named | {former[name]: value for name, value in named.items() if name in former}
 
 
 def error_document(error: CtlError, message: str, hint: Advice, context: str | None) -> dict[str, Any]:

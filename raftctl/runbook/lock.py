@@ -5,7 +5,7 @@ The key's value names the holder, the expiry, and the progress of the run. The l
 compare-and-set on the key's revision, so only one of two concurrent attempts succeeds, and a run that lost
 the lock notices at the next renewal. The lock expires if its holder dies. Rules:
 1. The lock expires by the cluster's time, which is the median of the nodes' clocks, and not by the clock of
-   an operator's machine. Version 0.1 writes expiry times by the operator's clock, which may be behind. So a
+   an operator's machine. Two runs may still estimate that time differently. So a
    lock counts as expired only `CLOCK_SKEW_S` after its expiry time. If a lock is still taken too early, its
    former holder notices that before the next step.
 2. Without a quorum no run can renew or take the lock, so the present holder continues, and tries

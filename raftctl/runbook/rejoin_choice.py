@@ -208,9 +208,6 @@ def _doubt_about_log(session: Session, params: RejoinParams) -> str:
         problems = session.engine.check_log(params.node, wait_s=WAIT_S_MAX)
     except CtlError as error:
         problems = [_reported_fault(params.node, error)]
-    if problems is None:  # the node's version has no such check
-        # An unchecked log is a reason to wipe the node again. `--blank` never wipes, so it accepts such a log.
-        return "" if params.blank else "its version cannot check its log"
     if problems:
         return f"its log fails a check: {problems[0]}"
     return ""

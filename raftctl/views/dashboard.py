@@ -145,7 +145,7 @@ def _refusals(load: Load) -> list[str]:
 
 
 def _not_counted(load: Load) -> str:
-    return f"without the clients of {node_list(load.missing_nodes)} (no answer, or a version before 0.8)"
+    return f"without the clients of {node_list(load.missing_nodes)} (no answer)"
 
 
 def _size(count: float | None) -> str:

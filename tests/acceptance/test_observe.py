@@ -18,7 +18,7 @@ def test_what_is_explained_is_what_then_happens(shared: Cluster):
     leader = shared.leader().node_id
     heir = shared.followers()[0].node_id
     explanation = shared.raftctl("explain", "transfer-leader", "--to", str(heir), "-o", "json").data
-    assert [True] == [chance["can_win"] for chance in explanation["elections"][0]["chances"] if chance["node"] == heir]
+    assert [True] == [chance["can_win"] for chance in explanation["elections"][0]["candidates"] if chance["node"] == heir]
     assert (explanation["refused"], explanation["undo"]) == (False, f"raftctl trigger transfer-leader --to {leader}")
     shared.raftctl("transfer-leader", "--to", str(heir), "--yes")
     assert shared.leader().node_id == heir

@@ -75,7 +75,7 @@ def test_degraded_and_no_quorum_have_their_exit_codes_and_reads_need_no_leader(m
     cluster.raftctl("health", code=11)
     assert {"leader", "quorum", "answers"} <= rules_of_doctor(cluster, 11)
     election = cluster.raftctl("explain", "elect", "--node", str(survivor.node_id), "-o", "json").data["elections"][0]
-    assert [False] * 3 == [chance["can_win"] for chance in election["chances"]]
+    assert [False] * 3 == [chance["can_win"] for chance in election["candidates"]]
     rows = {node["node_id"]: node for node in cluster.raftctl("status", "-o", "json").data["nodes"]}
     assert [rows[node.node_id]["error"] is None for node in (survivor, first, second)] == [True, False, False]
     cluster.raftctl("heartbeat", code=11)

@@ -25,8 +25,8 @@ A seed draws the following:
   of its directory, and any number of disks or machines may be lost.
 
 In the simulation, the pauses between raftctl's polls grow longer, as they would on a busy machine.
-An election takes 0.9 to 1.5 s. A simulated node of version 0.2 runs the current code, but reports
-version 0.2 and ignores `X-Raft-Node`.
+An election takes 0.9 to 1.5 s. A simulated node of version 0.9 runs the current code, and only
+reports that version.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)

@@ -59,13 +59,6 @@ FAULTS = (
         _NO_NODE_NAMED,
     ),
     fault(
-        "old_nodes_behind_a_balancer",
-        1,
-        "purge-log, snapshot",
-        "a node of 0.2 carries out what is meant for another",
-        ("client.discovery", "if self._has_old_nodes and url", "if False and url"),
-    ),
-    fault(
         "any_cluster_will_do",
         1,
         "snapshot, kv put",

@@ -75,7 +75,7 @@ class NodeProcess(Process):
 
 
 class Machine:
-    """`node`: None while no process runs. `is_old`: it ignores the headers that 0.2 does not know."""
+    """`node`: None while no process runs. `is_old`: it reports the version of the last release."""
 
     def __init__(self, root, cluster, node_id, *, store, tokens, note, kept_entries, is_old=False, priority=0):
         self.note = note
@@ -96,7 +96,7 @@ class Machine:
                 tokens=f'tokens = "{tokens}"' if tokens else "",
                 kept_entries=kept_entries,
             )
-            + (f"leader_priority = {priority}\n" if priority and not is_old else "")
+            + (f"leader_priority = {priority}\n" if priority else "")
         )
         self.node = self.process = None
         self.is_destroyed = False
@@ -272,5 +272,5 @@ def install():
     log_worker.perform = lambda *what: kernel.current.process.wait_for_disk() or perform(*what)
     DataDir.__init__.__kwdefaults__["segment_bytes"] = 16 * 1024
     version = Node.version
-    Node.version = property(lambda node: "0.2.0" if kernel.current.process.machine.is_old else version)
+    Node.version = property(lambda node: "0.9.0" if kernel.current.process.machine.is_old else version)
     early_copy_file.RESERVE_BYTES = 0

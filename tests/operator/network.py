@@ -239,15 +239,13 @@ class Exchange(httpx.SyncByteStream):
         self.scope = {
             "type": "http",
             "http_version": "1.1",
-            "method": "PATCH"
-            if self.machine.is_old and (method, self.path) == ("DELETE", "/v1/kv")
-            else method,  # not allowed
+            "method": method,
             "scheme": "http",
             "path": self.path,
             "raw_path": raw_path,
             "root_path": "",
             "query_string": query,
-            "headers": [pair for pair in headers if pair[0] != b"x-raft-node"] if self.machine.is_old else headers,
+            "headers": headers,
             "client": (self.sender.host, 1),
         }
         endpoint.exchanges[self] = None
@@ -280,9 +278,6 @@ class Exchange(httpx.SyncByteStream):
                 self.headers = [*self.headers, (b"date", formatdate(time.time(), usegmt=True).encode())]
             self._status = message["status"]
             return
-        if self.machine.is_old and self.path == "/v1/status":  # so raftctl must measure the progress itself
-            for field in (b'"waiting_ms"', b'"stalled_members"'):
-                message = message | {"body": message["body"].replace(field, field.upper())}
         if self.status is None:
             self.sender.answered(self, self._status, message["body"])
         if not self.is_over:

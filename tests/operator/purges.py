@@ -39,7 +39,7 @@ class Purges:
     def _judge_log(self, node, before, now):
         command, upto = self.command, self.command.number("--upto")
         limits = {"its plan": self._planned_end(node, now)}
-        if upto and not self.world.machine(node).is_old:
+        if upto:
             limits["--upto"] = upto
         for source, end in limits.items():
             if now.purged.index > end:

@@ -101,7 +101,7 @@ class Simulation:
     def _live(self):
         world, rng = self.world, self.rng
         voters = rng.choices(range(1, 8), (8, 4, 60, 8, 14, 2, 4))[0]
-        world.note(f"store: {world.store}; way: {world.way}; tokens: {world.has_tokens}; share of 0.2: {world.old_share}")
+        world.note(f"store: {world.store}; way: {world.way}; tokens: {world.has_tokens}; share of 0.9: {world.old_share}")
         procedures.form(world, voters)
         raise_violations(world)
         past = rng.choices(_PASTS, k=rng.choice((0, 2, 4)))

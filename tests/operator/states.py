@@ -186,12 +186,6 @@ def down_with_few_kept_entries(world):
     return 3
 
 
-def down_under_an_old_leader(world):
-    world.kept_entries = FEW_ENTRIES
-    world.machine(1).is_old = True
-    return down_with_few_kept_entries(world)
-
-
 def small_disk(world):
     """Node 3 has no space for the snapshot that it needs."""
     world.store = "disk"

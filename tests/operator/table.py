@@ -218,7 +218,6 @@ _FURTHER = {
     "new member during the question": _each(Cell(6, "the members have changed"), *_ASKING),
     "writes during the question": _each(DONE, *_ASKING),
     "down with few kept entries": _each(DONE, "purge-log --upto", "purge-log of the leader", "snapshot of the leader"),
-    "down under an old leader": {"purge-log --upto": Cell(0, "node 3 may then need a snapshot")},
 }
 
 _TROUBLES = ("down", "empty", "older copy", "damaged", "without its log")

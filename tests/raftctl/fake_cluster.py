@@ -2,8 +2,7 @@
 endpoint does, and remembers every request.
 
 A test changes `nodes[n]` before the command runs, or puts into `scripted` what a path answers
-instead: a reply, an exception of httpx, or a function of the request. A node whose `version` is an earlier
-release reports only the fields of that release. Tests set `birth`, and the node reports it as `bootstrap_state` too.
+instead: a reply, an exception of httpx, or a function of the request.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ from __future__ import annotations
 import base64
 import datetime as dt
 import json
+import re
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -23,6 +23,7 @@ import httpx
 import msgspec
 import respx
 
+from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.key_groups import groups_of
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raft_engine.common.ttl_keys import expiring_revisions, record_of
@@ -35,27 +36,22 @@ Json = dict[str, Any]
 Answer = httpx.Response | Exception | Callable[[httpx.Request], httpx.Response]
 DIGEST = "ab" * 32
 REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
-STATUS_FIELDS_BY_RELEASE = {
-    "0.1.0": "cluster cluster_id node_id incarnation boot_count engine_starts version advertised birth state recovering term "
-    "vote leader last_log committed applied snapshot purged membership building_snapshot restoring transfer_to replication "
-    "last_quorum_acked_ms_ago election_timeout_max_ms runtime_config alarms fatal fatal_code free_bytes kv",
-    "0.2.0": "bootstrap_state tls",
-    "0.3.0": "run continues",
-    "0.4.0": "out_of_service scrub snapshot_is_point excluded",
-    "0.5.0": "deployment application waiting_ms stalled_members",
-    "0.6.0": "log_bytes set_aside sync_ms",
-}
-"""The fields that each earlier release added to the status."""
 
 
-def as_sent_by_its_version(status: Json) -> Json:
-    """Return a status without the fields that its `version` lacks, if that version is an earlier release."""
-    known: set[str] = set()
-    for release, added in STATUS_FIELDS_BY_RELEASE.items():
-        known.update(added.split())
-        if release == status["version"]:
-            return {name: value for name, value in status.items() if name in known}
-    return status
+def as_reported(status: Json) -> Json:
+    """Return a status with the fields that a node derives from others, so that a test need not set them."""
+    alarms = [with_hint_steps(alarm) for alarm in status["alarms"]]
+    excluded = status.get("excluded") or exclusion(alarm["code"] for alarm in alarms)
+    return status | {"birth": status["bootstrap_state"], "alarms": alarms, "excluded": excluded}
+
+
+def with_hint_steps(hinted: Json) -> Json:
+    """Add the steps of a hint that is written as a node prints it: `a sentence; the purpose: raftctl status`."""
+    steps = []
+    for step in filter(None, (hinted.get("hint") or "").split("; ")):
+        text, command = re.fullmatch(r"(.*?)(?:(?:^|: )(raftctl .*))?", step).groups("")
+        steps.append({"text": text, "command": command.split()})
+    return {"hint_steps": steps} | hinted
 
 
 def url(node: int) -> str:
@@ -80,7 +76,7 @@ def problem(status: int, code: str, detail: str = "because", **more: Any) -> htt
         "code": code,
         **more,
     }
-    return httpx.Response(status, json=body, headers={"content-type": "application/problem+json"})
+    return httpx.Response(status, json=with_hint_steps(body), headers={"content-type": "application/problem+json"})
 
 
 def packed(page: Json) -> httpx.Response:
@@ -296,12 +292,12 @@ class FakeCluster:
 
     def _as_reported(self, node: int) -> Json:
         """Return the status of a node. A leader has not heard from nodes that are down for an election timeout."""
-        status = self.nodes[node] | {"run": self._run(), "bootstrap_state": self.nodes[node]["birth"]}
+        status = self.nodes[node] | {"run": self._run()}
         for other in self.down.keys() - self.blocked:
             if (target := (status.get("replication") or {}).get(str(other))) and target["last_ack_ms_ago"]:
                 aged = target | {"last_ack_ms_ago": max(target["last_ack_ms_ago"], 300.0)}
                 status["replication"] = status["replication"] | {str(other): aged}
-        return as_sent_by_its_version(status)
+        return as_reported(status)
 
     def _run(self) -> Json | None:
         holder = decode_holder(self.keys.get(LOCK_KEY, (b"", 0))[0])
@@ -345,6 +341,9 @@ class FakeCluster:
 
     def _check_log(self, _node: int, _body: Json) -> httpx.Response:
         return httpx.Response(200, json={"problems": []})
+
+    def _drop_cache(self, node: int, _body: Json) -> httpx.Response:
+        return self.done(node, "drop_cache", "the cache is dropped")
 
     @staticmethod
     def _is_for_leader(name: str) -> bool:

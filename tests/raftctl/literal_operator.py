@@ -60,7 +60,7 @@ class World(RejoinCluster):
 
     def _membership_learners(self, node: int, body: Json) -> httpx.Response:
         new = self.nodes[body["id"]]
-        new |= {"birth": "started", "cluster_id": "c" * 32} | dict.fromkeys(
+        new |= {"bootstrap_state": "started", "cluster_id": "c" * 32} | dict.fromkeys(
             ("last_log", "applied", "committed"), log_id(self.end)
         )
         return super()._membership_learners(node, body)
@@ -68,7 +68,7 @@ class World(RejoinCluster):
     def _init(self, node: int, _body: object) -> httpx.Response:
         for number, status in self.nodes.items():
             status.update(dict.fromkeys(("last_log", "applied", "committed"), log_id(self.end)))
-            status.update(birth="started", incarnation=self.incarnations[number][0], cluster_id="c" * 32)
+            status.update(bootstrap_state="started", incarnation=self.incarnations[number][0], cluster_id="c" * 32)
         self.lead(1, 3)
         return self.done(node, "init", "the cluster has a leader")
 
@@ -93,7 +93,13 @@ class World(RejoinCluster):
         if node not in self.nodes:
             self.nodes[node], self.incarnations[node] = self._status(node), ["b" * 32]
         nothing = dict.fromkeys(("last_log", "applied", "committed", "snapshot", "recovering", "leader"))
-        self.nodes[node] |= {"birth": "blank", "incarnation": "b" * 32, "cluster_id": "", "state": "follower", "term": 0}
+        self.nodes[node] |= {
+            "bootstrap_state": "blank",
+            "incarnation": "b" * 32,
+            "cluster_id": "",
+            "state": "follower",
+            "term": 0,
+        }
         self.nodes[node] |= {"alarms": [], "cluster": "demo", "membership": NOTHING, **nothing, **settings}
         for status in self.nodes.values():
             status["alarms"] = [alarm for alarm in status["alarms"] if alarm["node"] != node]
@@ -213,7 +219,9 @@ class Operator:
 
     def renew_certificate(self, node: int, found: re.Match[str]) -> bool:
         self.raftctl("", *shlex.split(found[1]))
-        (self.world.nodes[node]["tls"]["certificate"],) = certificate_bodies(self.world.config.parent / "certs" / found[2])
+        tls = self.world.nodes[node]["tls"]
+        (tls["certificate"],) = certificate_bodies(self.world.config.parent / "certs" / found[2])
+        tls["authority"] = max(tls["authorities"], key=lambda authority: authority["not_after"])
         for status in self.world.nodes.values():
             status["tls"].pop("peers", None)
             if status["tls"].pop("failures", None):

@@ -16,7 +16,12 @@ class OperationsCluster(FakeCluster):
 
     def __init__(self) -> None:
         super().__init__()
-        self.nodes[4] = self._status(4) | {"birth": "blank", "leader": None, "term": 0, "membership": self.membership()}
+        self.nodes[4] = self._status(4) | {
+            "bootstrap_state": "blank",
+            "leader": None,
+            "term": 0,
+            "membership": self.membership(),
+        }
 
     def _transfer_leader(self, node: int, body: Json) -> httpx.Response:
         self.elect(body["to"], self.nodes[node]["term"] + 1)
@@ -45,7 +50,7 @@ class OperationsCluster(FakeCluster):
     def _membership_learners(self, node: int, body: Json) -> httpx.Response:
         if body["id"] not in self.learners:
             self.learners.append(body["id"])
-        self.nodes[body["id"]]["birth"] = "started"
+        self.nodes[body["id"]]["bootstrap_state"] = "started"
         self.elect(node, self.nodes[node]["term"])
         return self.done(node, "add_learner", voters=self.voters, learners=self.learners)
 

@@ -11,13 +11,13 @@ from raftctl.advice import Advice
 from raftctl.checks.findings import Finding
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
-from tests.raftctl.fake_cluster import FakeCluster, Json, as_sent_by_its_version, log_id, url
+from tests.raftctl.fake_cluster import FakeCluster, Json, as_reported, log_id, url
 
 MIB = 1024 * 1024
 NOBODY = Observation(nodes=())
 STRANGER = NodeError("other_cluster", "belongs to cluster billing", Advice("correct the endpoint"))
 
-BLANK: Json = {"incarnation": "b" * 32, "birth": "blank", "state": "learner", "cluster_id": "", "last_log": None}
+BLANK: Json = {"incarnation": "b" * 32, "bootstrap_state": "blank", "state": "learner", "cluster_id": "", "last_log": None}
 DAMAGED: Json = {"alarms": [{"code": "state_damaged"}]}
 OLDER_COPY: Json = {"alarms": [{"code": "older_copy"}]}
 RECOVERING: Json = {"recovering": {"until": log_id(100)}}
@@ -58,7 +58,7 @@ def poll(
             error = STRANGER if node in misplaced else NodeError("unreachable", "connection refused")
             return NodeReport(node_id=node, management=url(node), error=error)
         fields["membership"] |= membership or {}
-        status = msgspec.convert(as_sent_by_its_version(fields | own.get(node, {})), NodeStatus, str_keys=True)
+        status = msgspec.convert(as_reported(fields | own.get(node, {})), NodeStatus, str_keys=True)
         return NodeReport(node_id=node, management=url(node), status=status)
 
     return Observation(nodes=tuple(report(node, fields) for node, fields in cluster.nodes.items()))

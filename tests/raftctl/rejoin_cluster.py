@@ -75,7 +75,7 @@ class RejoinCluster(FakeCluster):
         """The node comes back with an empty directory: another incarnation, blank, fenced."""
         nothing = dict.fromkeys(("last_log", "applied", "committed", "snapshot"))
         self.nodes[node] |= {
-            "birth": "blank",
+            "bootstrap_state": "blank",
             "incarnation": "b" * 32,
             "term": 0,
             "leader": None,
@@ -98,7 +98,7 @@ class RejoinCluster(FakeCluster):
                 target |= {"revert_armed": False, "state": "replicate", "matching": None}
                 self.incarnations[node] = [*self.incarnations[node], status["incarnation"]]
                 self.learners.append(node)
-                status |= {"birth": "started", "term": self.nodes[self.leader]["term"], "leader": self.leader}
+                status |= {"bootstrap_state": "started", "term": self.nodes[self.leader]["term"], "leader": self.leader}
                 self._catching_up.add(node)
                 self._configure()
 
@@ -197,7 +197,7 @@ class RejoinCluster(FakeCluster):
         status = self.nodes[node]
         if status["state"] != "shutdown":
             return problem(409, "raft_running")
-        if body.get("expect_life", self._engine_run(node)) != self._engine_run(node):
+        if body.get("expect_engine_run", self._engine_run(node)) != self._engine_run(node):
             return problem(412, "precondition_failed", "the node ran since")
         until = body["recover_until"]
         for name, held in self.retired[node].items():
@@ -295,7 +295,7 @@ class RejoinCluster(FakeCluster):
                 self.sins.append(f"a barrier without node {excluded} while that runs")
         new = self._grow()
         up = [voter for voter in self.voters if self.nodes[voter]["state"] != "shutdown"]
-        acked = [voter for voter in up if voter not in body["exclude"] and self.nodes[voter]["birth"] != "blank"]
+        acked = [voter for voter in up if voter not in body["exclude"] and self.nodes[voter]["bootstrap_state"] != "blank"]
         for voter in acked:
             if voter not in self._catching_up:
                 self.nodes[voter] |= {"last_log": new, "applied": new, "committed": new}

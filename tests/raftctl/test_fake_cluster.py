@@ -21,11 +21,3 @@ def test_the_status_has_exactly_the_fields_of_the_schema(node: int):
     sent = status_of(cluster, node)
     decoded = msgspec.json.decode(msgspec.json.encode(sent), type=schema.Status)
     assert msgspec.json.decode(msgspec.json.encode(decoded)) == sent
-
-
-def test_a_node_of_an_earlier_release_omits_the_later_fields():
-    cluster = FakeCluster()
-    cluster.nodes[2]["version"] = "0.3.0"
-    missing = status_of(cluster, 3).keys() - status_of(cluster, 2).keys()
-    assert {"out_of_service", "deployment", "leader_priority"} <= missing
-    assert not {"birth", "tls", "run"} & missing

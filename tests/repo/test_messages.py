@@ -16,7 +16,7 @@ FIELDS = {"message", "summary", "detail", "hint", "fatal", "evidence", "what", "
 METHODS = re.compile(r"r?(split|partition|find|index)|replace|(starts|ends)with|remove(prefix|suffix)")
 PATTERNS = {"search", "match", "fullmatch", "findall", "finditer", "sub"}
 OF_OTHERS = {
-    "raftctl/cluster/released_hints.py": "the texts of released nodes, which cannot change",
+    "raftctl/cluster/node_hints.py": "a node, whose `fatal` has the error and its remedy in one text",
     "raftctl/cli/program.py": "Typer",
     "raftctl/client/etcd/channel.py": "etcd and gRPC",
     "raftctl/client/etcd/etcd_client.py": "etcd",

@@ -181,7 +181,7 @@ class Saver:
         snapshot_steps = [
             f"node {node} takes a snapshot, and then purges its log by its settings"
             for status in observed.statuses
-            if status.node_id == node and not status.streams_backups and not observed.is_etcd
+            if status.node_id == node and not status.streams_backups
         ]
         return SavePlan(
             name="save_backup",
@@ -518,10 +518,6 @@ class Saver:
         Raises:
             CtlError: The node's error, if the operator named this node and the node is not merely busy.
         """
-        if error.code == "not_found":  # the node does not know the route
-            error = CtlError(
-                error.code, "its version does not support backups", hint="upgrade the node", status=error.status
-            )
         is_busy = error.code == "busy"
         if self._node is not None and not is_busy:
             raise error

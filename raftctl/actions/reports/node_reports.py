@@ -34,14 +34,9 @@ class Reports(Generic[T]):
             elif not observed.knows_members:
                 self.missing.append(f"no {what} from {polled.management}, which {polled.silence}")
         self._error: CtlError | None = None
-        versions = {status.node_id: status.version for status in observed.statuses}
-        for node, reply in ask(list(versions)).items():
+        for node, reply in ask([status.node_id for status in observed.statuses]).items():
             if not isinstance(reply, CtlError):
                 self.found[node] = reply
-            elif reply.code == "not_found":
-                self.missing.append(
-                    f"no {what} from node {node}, because version {versions[node]} does not support this request"
-                )
             else:
                 self._error = reply
                 self.missing.append(f"no {what} from node {node}: {reply.message}")
@@ -53,6 +48,6 @@ class Reports(Generic[T]):
             CtlError: No node sent a report.
         """
         if not self.found:
-            raise self._error or CtlError("not_supported", "; ".join(self.missing), hint="upgrade the nodes")
+            raise self._error or CtlError("unreachable", "; ".join(self.missing))
         for sentence in self.missing:
             session.output.warn(sentence)

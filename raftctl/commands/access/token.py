@@ -80,7 +80,7 @@ def create(
 
     The token is written to a file that only you can read. The nodes' tokens file needs only its hash.
     raftctl prints the line for that file, and adds it to your local copy if you have one.
-    With --prefix, the token can use no other keys. Nodes before version 0.7 refuse such a token all keys.
+    With --prefix, the token can use no other keys.
     """
     if name in ROLES and role not in ROLES:
         raise usage("the role comes first", Command("token create", name, role, prefix=prefix))
@@ -151,7 +151,7 @@ def _show_token(session: Session, line: TokenLine, path: Path) -> None:
     session.output.note(f"The token is in {path}, and its id is {line.id}.")
     if line.prefixes:
         session.output.note(
-            f"Its rights are: {line.rights}. The line says monitor, so that nodes before version 0.7 refuse it all keys."
+            f"Its rights are: {line.rights}. The line begins with monitor, and has these rights in its name."
         )
 
 

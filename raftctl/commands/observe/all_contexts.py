@@ -107,6 +107,7 @@ def _overview(session: Session, config: ConfigFile, name: str, judge: Judge, tim
     context_session = Session(flags.but(context=name, quiet=True, timeout=flags.timeout or timeout), config)
     context_session.timeout_meaning = session.timeout_meaning
     context_session.warns_of_credentials = False
+    context_session.shows_old_nodes = session.shows_old_nodes
     try:
         observed, health = judge(context_session)
     except CtlError as error:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,7 +17,6 @@ import msgspec
 from raft_engine.common.certificates import utc
 from raft_engine.common.settings.token_lines import TokenLine, tag_of
 from raft_engine.common.tls import read_credentials, why_exposed
-from raft_engine.common.ttl_keys import FLAG_KEY
 from raftctl import __version__
 from raftctl.actions.backups import last_backup
 from raftctl.actions.etcd.vitals import vitals_of
@@ -33,13 +31,13 @@ from raftctl.checks.doctor_space_rules import short_of_space
 from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.findings import Finding
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
-from raftctl.client.interface import find_key
 from raftctl.client.links import with_links
 from raftctl.client.tls import certificates_due_for_renewal
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.history import revoked_names
 from raftctl.cluster.models import Certificate, Client, NodeSettings, Space
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.releases import why_too_old
 from raftctl.commands.observe.all_contexts import show_all
 from raftctl.commands.observe.doctor_fix import heal, healing_view
 from raftctl.commands.options import AllContextsOption, option
@@ -80,6 +78,7 @@ def doctor(
     interval_s = parse_duration(rebuild_interval, "--rebuild-interval", may_be_zero=True)
     if fix and (all_contexts or session.flags.override):
         raise usage(f"--fix cannot be used with {'--all-contexts' if all_contexts else '--override'}")
+    session.shows_old_nodes = True
     if all_contexts:
         show_all(session, _examine_as_health, timeout="5s")
         return
@@ -156,6 +155,8 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
 
     # The nodes. With only one poll, `before` and `now` are the same.
     before = session.client.observe()
+    if why_too_old(before.statuses):  # such nodes lack the further requests, and `examine` reports nothing else
+        return DoctorInput(before=before, now=before, has_two_polls=False)
     clocks = _clocks(session, before)
     second_poll = _second_poll(session) if polls_twice else None
     has_two_polls = second_poll is not None
@@ -201,7 +202,6 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         lock_left_s=lock.left_s if lock is not None else None,
         broken_links={link for link in now.broken_links or () if voters.issuperset(link)},
         backup_problem=_backup_problem(session, now),
-        has_expiring_keys=_has_expiring_keys(session, now),
         settings=node_settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
         space=_space(session, now),
@@ -262,7 +262,7 @@ def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[s
     return found
 
 
-def _revoked_names(session: Session, observed: Observation, settings: Mapping[int, NodeSettings | None]) -> frozenset[str]:
+def _revoked_names(session: Session, observed: Observation, settings: Mapping[int, NodeSettings]) -> frozenset[str]:
     """Return the owners whose credential was revoked, according to the audit logs.
 
     The logs are read only if a node admits all certificates of some owner, which may include a revoked one.
@@ -281,14 +281,12 @@ def _refusal_of_init(session: Session, observed: Observation) -> Finding | None:
     return rule if rule.verdict.refuses else None
 
 
-def _node_settings(session: Session, observed: Observation) -> dict[int, NodeSettings | None]:
-    """Return the settings of the nodes that answer. The value is None for a node that is too old to report settings."""
-    found: dict[int, NodeSettings | None] = {}
+def _node_settings(session: Session, observed: Observation) -> dict[int, NodeSettings]:
+    """Return the settings of the nodes that answer."""
+    found: dict[int, NodeSettings] = {}
     for node, one in session.client.settings([status.node_id for status in observed.statuses]).items():
         if isinstance(one, NodeSettings):
             found[node] = one
-        elif one.status == HTTPStatus.NOT_FOUND:
-            found[node] = None
         else:
             session.output.warn(f"the tokens and settings of node {node} are unknown: {one.message}")
     return found
@@ -319,7 +317,7 @@ def _tokens_in(folder: Path) -> list[TokenLine] | None:
 
 
 def _uses_admins_tokens(
-    session: Session, settings: Mapping[int, NodeSettings | None], lines: Sequence[TokenLine] | None
+    session: Session, settings: Mapping[int, NodeSettings], lines: Sequence[TokenLine] | None
 ) -> dict[int, bool]:
     """Return whether each node that reports its settings uses `lines`, the tokens file on this machine.
 
@@ -354,16 +352,6 @@ def _backup_problem(session: Session, observed: Observation) -> str:
         return ""
     check = age_check(record, max_age_s, now, observed.leader.cluster_id)
     return "" if check.condition is Condition.OK else check.measured
-
-
-def _has_expiring_keys(session: Session, observed: Observation) -> bool:
-    """Return whether some key has a ttl. Nothing is read if every member can expire keys."""
-    if observed.is_etcd or observed.leader is None or all(status.coordinates for status in observed.of_members):
-        return False
-    try:
-        return find_key(session.client, FLAG_KEY, "stale") is not None
-    except CtlError:
-        return False  # the token may only monitor, or other rules report the reason
 
 
 def _second_poll(session: Session) -> Observation | None:

@@ -16,14 +16,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.programs import ENCODING_CAUSE, hashes_own_snapshot
-from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.advice import Advice, Command, Labelled
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
 from raftctl.checks.recovery_advice import has_lost_vote, has_quorum_without
 from raftctl.cluster.observation import Observation
-from raftctl.cluster.released_hints import blames_difference
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
@@ -249,32 +246,7 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command) -
         return f"the driver of node {node} cannot work without an operator"
     if not has_quorum_without(observed, node):
         return f"node {node} is not rebuilt, because the other voters are too few to accept writes meanwhile"
-    if why := _why_damage_is_doubtful(session, observed, node):
-        return why
     return why_too_soon(session, observed, node)
-
-
-def _why_damage_is_doubtful(session: Session, observed: Observation, node: int) -> str:
-    """Return why a node's damage alarm may be false, or "" if there is no reason to doubt it.
-
-    Version 0.4.0 raises a damage alarm when digests differ. But if a digest covers bytes that an application
-    encodes, equal states can have different digests. To learn what the node's digests cover, one is requested.
-    """
-    status = observed.status(node)
-    if status is None:
-        return ""
-    if status.kv and status.kv.file_bytes:
-        return ""  # the bundled store on disk hashes no application's bytes, and its digest may take minutes
-    alarm_rests_on_digests = any(blames_difference(alarm.detail) for alarm in status.alarms)
-    if not alarm_rests_on_digests:
-        return ""
-    wait_s = session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True)
-    reply = session.client.digests([node], None, wait_s=wait_s)[node]
-    if isinstance(reply, CtlError):
-        return f"it is unknown whether the difference on node {node} is damage: {reply.message}"
-    if hashes_own_snapshot(reply.program):
-        return f"node {node} is not rebuilt: {ENCODING_CAUSE}; upgrade raft_engine on it, and it serves again"
-    return ""
 
 
 def _needs_operator(session: Session, observed: Observation, node: int) -> bool:

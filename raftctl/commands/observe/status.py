@@ -14,6 +14,7 @@ from raftctl.advice import Advice, Command
 from raftctl.checks.backup_rules import age_check
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health, health_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.releases import TO_UPGRADE, why_too_old
 from raftctl.commands.observe.all_contexts import show_all
 from raftctl.commands.options import AllContextsOption, option
 from raftctl.config.durations import parse_duration
@@ -41,6 +42,7 @@ def status(
     all_contexts: AllContextsOption = False,
 ) -> None:
     """Show every node, its log position and its problems."""
+    session.shows_old_nodes = True
     if all_contexts:
         _show_all(session, repeats=watch)
     elif watch:
@@ -100,6 +102,8 @@ def _show_status(session: Session, observed: Observation) -> None:
     output.withheld_warnings.clear()
     for warning in cluster.cluster_warnings(observed):
         output.warn(warning)
+    if too_old := why_too_old(observed.statuses):
+        output.warn(too_old, TO_UPGRADE)
     run = current_run(session, observed)
     data = cluster.cluster_data(observed) | {"run": msgspec.to_builtins(run)}
     any_node_answers = bool(observed.statuses)

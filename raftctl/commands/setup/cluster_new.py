@@ -43,7 +43,6 @@ from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.history import departures
 from raftctl.cluster.models import NodeStatus
-from raftctl.commands.access.cert import renew as renew_certificates
 from raftctl.commands.access.credential_steps import folder_at, other_context
 from raftctl.commands.options import CertDirOption, argument, option
 from raftctl.config.editing import add_context, change_context, check_name, use_context
@@ -78,7 +77,6 @@ def new(
         list[str] | None, argument("[HOST...]", "Name or address of a machine, or ID=HOST:PORT:RAFT-PORT.")
     ] = None,
     admin: Annotated[str, option("--admin NAME", "Name in the admin's certificate.")] = "admin",
-    renew: Annotated[bool, option("--renew", "The same as cert renew.", hidden=True)] = False,
     days: Annotated[
         int | None, option("--days N", "Days of validity; default: 365 for a node, 90 for a client.", min=1, max=36500)
     ] = None,
@@ -90,17 +88,16 @@ def new(
     directory to add machines, or to correct a machine's address before its node joins.
     """
     _check_cluster_name(name)
-    _check_hosts_or_renew(name, hosts, renew=renew)
-    machines = [parse_machine(text) for text in hosts or []]
+    if not hosts:
+        example = Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3")
+        raise usage("the hosts are missing", Advice("for example", example))
+    machines = [parse_machine(text) for text in hosts]
     wanted_admin = wanted_client(admin, days, "admin")
     check_distinct(machines)
     folder = folder_at(session, directory, new=name)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
         raise _other_cluster_error(folder, wanted_admin)
-    if renew:
-        renew_certificates(session, None, days, folder.path)
-    else:
-        _write_machines(session, folder, name, machines, wanted_admin)
+    _write_machines(session, folder, name, machines, wanted_admin)
 
 
 def _check_cluster_name(name: str) -> None:
@@ -111,15 +108,6 @@ def _check_cluster_name(name: str) -> None:
         raise usage(
             f"the name {name!r} cannot be part of a DNS name", "use only letters, digits and hyphens, as in orders-eu"
         )
-
-
-def _check_hosts_or_renew(name: str, hosts: Sequence[str] | None, *, renew: bool) -> None:
-    """Check that the command line has either hosts or `--renew`, but not both."""
-    example = Advice("for example", Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3"))
-    if renew and hosts:
-        raise usage("--renew takes no hosts", example)
-    if not renew and not hosts:
-        raise usage("the hosts are missing", example)
 
 
 def _other_cluster_error(folder: CertificateFolder, admin: Wanted) -> CtlError:

@@ -616,8 +616,7 @@ class Rejoin(Rebuild):
         state = self.state
         if not self.params.discards:
             return
-        status = status_if_answering(run.client, node)
-        if status is not None and status.can_discard:
+        if status_if_answering(run.client, node) is not None:
             wipe.check_wipe_after_start(run, state, node)
             state.forbid_undo(f"the old data of node {node} is deleted")
             state.discarded = True

@@ -17,7 +17,6 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from http import HTTPStatus
 from typing import Any, Final
 
 import msgspec
@@ -255,16 +254,7 @@ class RejoinBlank(Rebuild):
 
     def _request_retirement(self, run: Run, incarnation: str) -> None:
         """Ask the node to move the directory of this incarnation aside."""
-        node = self._target
-        try:
-            reply = run.session.engine.retire(node, cluster=self.state.cluster, incarnation=incarnation)
-        except CtlError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                raise
-            by_hand = f"stop node {node}, move its data directory away, start it with an empty one"
-            message = f"node {node} runs a version that cannot move its own data aside"
-            hint = Advice(by_hand, "then", self.command)
-            raise CtlError("refused", message, hint=hint, rule_ids=["blank-target"]) from error
+        reply = run.session.engine.retire(self._target, cluster=self.state.cluster, incarnation=incarnation)
         run.note(printable(reply.detail))
 
     def _preflight(self, run: Run) -> str:
@@ -282,7 +272,7 @@ class RejoinBlank(Rebuild):
                 return f"the leader has already admitted node {self._target}"
             self._check_source(run)
             self._check_incarnation(status_if_answering(run.client, self._target))
-            if self.params.discards and "allow" not in run.progress.done and run.client.status(self._target).can_discard:
+            if self.params.discards and "allow" not in run.progress.done:
                 run.guard()  # the comparison may have found damage
                 discard_retired(run, self._target)
             leader = leader_without(observed, self._target)

@@ -108,7 +108,7 @@ class RollingRestart(Runbook):
         with_http = [node for node in order if self.params.driver(node) == "http"]
         state = RestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3)
         on_failure = "a failure or Ctrl-C starts the stopped node, and leaves the others as they are"
-        notes = [*_what_is_reloaded(observed, with_http), on_failure]
+        notes = [*_what_is_reloaded(with_http), on_failure]
         return self._plan_of(observed, state, self._rules(observed, order, lock_holder), notes)
 
     def _order(self, observed: Observation) -> list[int]:
@@ -293,25 +293,14 @@ def _settings_valid(observed: Observation, nodes: Sequence[int]) -> Finding:
     return finding("settings-valid", not problems, measured, "every node can start with its node.toml", hint=hint)
 
 
-def _what_is_reloaded(observed: Observation, with_http: Sequence[int]) -> list[str]:
+def _what_is_reloaded(with_http: Sequence[int]) -> list[str]:
     """Return which changes a restart with the driver `http` applies, and which changes it does not apply."""
-    not_reloading = []
-    reloading = []
-    for node in with_http:
-        status = observed.status(node)
-        if status is not None and not status.reads_settings_with_engine:
-            not_reloading.append(node)
-        else:
-            reloading.append(node)
-    parts = []
-    if reloading:
-        parts.append(f"the driver http restarts only the engine of {node_list(reloading)}, which reads node.toml again")
-    if not_reloading:
-        nodes_run = node_list(not_reloading, "runs", "run")
-        parts.append(f"{nodes_run} version 0.1, which reads node.toml only when its process starts")
-    if with_http:
-        parts.append("to upgrade, restart the process with --driver command, ssh, local or manual")
-    return parts
+    if not with_http:
+        return []
+    return [
+        f"the driver http restarts only the engine of {node_list(with_http)}, which reads node.toml again",
+        "to upgrade, restart the process with --driver command, ssh, local or manual",
+    ]
 
 
 def _describe_alarms(observed: Observation, nodes: Sequence[int], *codes: str) -> list[str]:

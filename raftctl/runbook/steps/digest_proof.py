@@ -117,9 +117,7 @@ def _compare_with_retries(run: Run, target: int, first_attempt: Callable[[Run, i
 
 def _check_log(run: Run, target: int) -> None:
     problems = retry_on_leader_change(run, lambda: run.session.engine.check_log(target, wait_s=2 * DIGEST_WAIT_S))
-    if problems is None:
-        run.output.warn(f"node {target} runs a version that cannot check its log, so only its data is compared")
-    elif problems:
+    if problems:
         hint = Advice("rebuild the node", Command("rejoin-node", target))
         raise CtlError("digest_mismatch", f"the log of node {target} is damaged: {problems[0]}", hint=hint)
 

@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
 from raft_engine.common.limits import EARLY_COPY_RESERVE_BYTES
-from raftctl.cluster.models import EarlyCopyStatus, NodeStatus, index_of
+from raftctl.cluster.models import EarlyCopyStatus, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
@@ -33,17 +33,15 @@ RENEW_EVERY_S: Final = 10.0
 _CHECK_EVERY_S: Final = 2.0
 """How often the run looks whether a copy that is still arriving is spoiled."""
 _POLL_EVERY_S: Final = 0.1
-_READ_BYTES_PER_S: Final = 20 * 1024 * 1024
-"""The lowest speed at which a node is expected to read its copy back. A node before 0.8 reports no progress meanwhile."""
 
 
 def can_copy_early(observed: Observation, target: int) -> bool:
-    """Return whether the target runs, and could install the leader's file. Both nodes must know early copies."""
+    """Return whether the target runs, and could install the leader's file."""
     leader = observed.leader
     status = observed.status(target)
     if leader is None or status is None or status.stopped:
         return False
-    return leader.knows_early_copies and status.knows_early_copies and leader.sends_file_to(status)
+    return leader.sends_file
 
 
 def has_space_for_copy(observed: Observation, target: int) -> bool:
@@ -169,8 +167,7 @@ class EarlyCopy:
                 if copy is not None and copy.stored_bytes != stored_bytes:
                     stored_bytes = copy.stored_bytes
                     moved_at = time.monotonic()
-                    is_reading_back = stored_bytes == copy.size_bytes
-                    stall = Deadline(STALL_S + is_reading_back * stored_bytes / _READ_BYTES_PER_S)
+                    stall = Deadline(STALL_S)
                     bar.update(stored_bytes, copy.size_bytes, "bytes copied")
                 if stall.is_over:
                     observed = self._run.client.observe(full_timeout_for=[self._target])
@@ -214,9 +211,8 @@ class EarlyCopy:
             return why
         try:
             source = self._run.session.engine.early_copy_source(self._source, copy.index)
-        except CtlError as error:
-            is_before_08 = error.code == "not_found"  # such a leader accepts only a copy that is as new as its snapshot
-            return "the leader has taken a snapshot" if is_before_08 and index_of(leader.snapshot) > copy.index else ""
+        except CtlError:
+            return ""
         if not source.kept:
             return "the leader no longer keeps the file that was copied"
         if copy.file_hash and source.file_hash and copy.file_hash != source.file_hash:

@@ -5,7 +5,7 @@ computes only the quick hash. It is offered the leader's two hashes, and adopts 
 The target reads nothing, unless a majority needs it as a witness.
 
 This can only confirm the leader. A witness with another quick hash has no digest, and `source_check.py` then lets
-every node compute one. A node that is not prepared, such as one before 0.8, computes its digest in any case.
+every node compute one. A node that is not prepared computes its digest in any case.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ class QuickComparison:
             if is_quick and engine.prepare_quick_digest(node, side, keep_state=keep_state, early_copy=early_copy):
                 self.sides[node] = side
                 return
-        if keep_state or side == "target":  # such a source still saves one read, and so does a target of 0.6 or 0.7
-            with suppress(CtlError):  # an unprepared node, such as one before 0.6, merely reads its data once more
+        if keep_state or side == "target":  # such a node still saves one read
+            with suppress(CtlError):  # an unprepared node merely reads its data once more
                 engine.prepare_digest(node, side, early_copy=early_copy)
 
     @property

@@ -37,7 +37,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from http import HTTPStatus
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -203,9 +202,6 @@ def look_for_wipe(run: Run, state: WipeState, target: int) -> bool:
     if state.wipe_order is None:
         return False
     status, listing = retry_on_leader_change(run, lambda: _status_and_retired(run, target))
-    if listing is None:  # a node of version 0.2 lists nothing, so a name from the driver is believed as an exception
-        return _has_retired_name(state) or recovers(status, state.wipe_order)
-
     matching = _retired_by_order(state, listing)
     if matching and not _has_retired_name(state):
         state.retired_to = matching[-1]
@@ -226,15 +222,12 @@ def _retired_by_order(state: WipeState, listing: RetiredList) -> list[str]:
     return [name for name in new_names if name == recorded_name]
 
 
-def _status_and_retired(run: Run, target: int) -> tuple[NodeStatus, RetiredList | None]:
-    """Return a node's status and its list of retired data. A node of version 0.2 has no such list."""
+def _status_and_retired(run: Run, target: int) -> tuple[NodeStatus, RetiredList]:
     status = run.client.status(target)
     listing = run.session.engine.retired([target])[target]
-    if not isinstance(listing, CtlError):
-        return status, listing
-    if listing.status == HTTPStatus.NOT_FOUND:
-        return status, None
-    raise listing
+    if isinstance(listing, CtlError):
+        raise listing
+    return status, listing
 
 
 def check_wipe_after_start(run: Run, state: WipeState, target: int) -> None:

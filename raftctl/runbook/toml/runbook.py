@@ -135,7 +135,7 @@ class FileRunbook(Runbook):
             if file_step.do == "restart":
                 restarted += nodes
             elif file_step.do == "snapshot":
-                purging |= {*nodes} - self._find_nodes_that_keep_log(observed, nodes_of_steps, number)
+                purging |= {*nodes} - self._find_nodes_that_keep_log(nodes_of_steps, number)
             elif file_step.do == "purge-log" and observed.leader is not None and observed.leader.node_id in nodes:
                 left_behind |= {*self._plan_purge(session, observed, file_step, observed.leader.node_id, number).left_behind}
         notes = ended_drains(observed, restarted)
@@ -163,13 +163,10 @@ class FileRunbook(Runbook):
             ),
         )
 
-    def _find_nodes_that_keep_log(
-        self, observed: Observation, nodes_of_steps: Sequence[Sequence[int]], number: int
-    ) -> set[int]:
+    def _find_nodes_that_keep_log(self, nodes_of_steps: Sequence[Sequence[int]], number: int) -> set[int]:
         """Return the nodes that leave out the automatic purge after step `number`, so that a later purge ends at its `upto`."""
         later_steps = zip(self._file.steps[number:], nodes_of_steps[number:], strict=True)
-        purged_later = {node for file_step, nodes in later_steps if file_step.do == "purge-log" for node in nodes}
-        return purged_later & {status.node_id for status in observed.statuses if status.can_keep_log}
+        return {node for file_step, nodes in later_steps if file_step.do == "purge-log" for node in nodes}
 
     def _where_in_file(self, number: int, key: str = "") -> str:
         return position_of(self.params.text, self.params.where, number, key)
@@ -327,7 +324,7 @@ class FileRunbook(Runbook):
             case "heartbeat":
                 return triggers.heartbeat(run.session, observed)
             case "snapshot":
-                keep_log = node in self._find_nodes_that_keep_log(observed, self.state.nodes, number)
+                keep_log = node in self._find_nodes_that_keep_log(self.state.nodes, number)
                 return triggers.snapshot(run.session, observed, node, keep_log=keep_log)
             case "elect":
                 return election.elect(run.session, observed, node, pre_vote=True)

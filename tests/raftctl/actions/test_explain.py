@@ -30,7 +30,6 @@ KEYS = {
     "quorum",
     "elections",
     "data_to_send",
-    "shipments",
     "undo",
     "undo_commands",
     "effect_commands",

@@ -133,7 +133,9 @@ def test_a_permission_warns_if_the_other_voters_are_no_quorum(cluster, raftctl, 
 
 
 @pytest.mark.parametrize("command", ["status", "health", "doctor"])
-@pytest.mark.parametrize("changes", [{"state": "shutdown"}, {"state": "learner", "birth": "blank", "cluster_id": ""}])
+@pytest.mark.parametrize(
+    "changes", [{"state": "shutdown"}, {"state": "learner", "bootstrap_state": "blank", "cluster_id": ""}]
+)
 def test_unknown_members_are_not_called_uninitialised(cluster, raftctl, clock, command, changes):
     lose_quorum(cluster)
     cluster.nodes[3].update(changes, membership={"nodes": {}})

@@ -56,7 +56,13 @@ def test_empty_nodes_of_a_known_cluster_are_advised_to_restore(cluster, raftctl)
     raftctl.config.write_text(f'current-context = "demo"\n[contexts.demo]\nendpoints = {json.dumps([url(1)])}\n')
     raftctl("status")
     for status in cluster.nodes.values():
-        status |= {"birth": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {"nodes": {}}}
+        status |= {
+            "bootstrap_state": "blank",
+            "cluster_id": "",
+            "leader": None,
+            "state": "follower",
+            "membership": {"nodes": {}},
+        }
     assert "restore a backup" in fixes(raftctl, "leader")[0]
 
 

@@ -74,15 +74,8 @@ def test_a_node_without_usable_data_makes_no_backup(fields, words):
     assert words in why_not(observed, observed.status(3))
 
 
-@cases(
-    "fields, needed",
-    {
-        "another state machine": ({"kv": None}, 16 * MIB),
-        "a store of release 0.2": ({"kv": {"bytes": 100}, "version": "0.2.0"}, 16 * MIB + 100),
-    },
-)
-def test_a_node_that_writes_a_snapshot_needs_space_for_it(fields, needed):
-    polls = [poll(own={3: fields | {"free_bytes": free}}) for free in (needed - 1, needed, None)]
+def test_the_node_of_an_application_needs_space_for_its_snapshot():
+    polls = [poll(own={3: {"application": "a", "free_bytes": free}}) for free in (16 * MIB - 1, 16 * MIB, None)]
     assert [3 in order(observed) for observed in polls] == [False, True, True]
 
 

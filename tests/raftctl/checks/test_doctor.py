@@ -72,7 +72,7 @@ def joint(cluster):
 
 
 def blank(cluster, node=3):
-    cluster.nodes[node].update(incarnation="f" * 32, birth="blank")
+    cluster.nodes[node].update(incarnation="f" * 32, bootstrap_state="blank")
     cluster.nodes[node]["membership"] = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": False}
 
 
@@ -109,7 +109,7 @@ HARMLESS = {
     "odd-voters": (four_voters, "raftctl member demote 4"),
     "endpoints": (lambda c: c.add_learner(), "raftctl context refresh -c demo"),
     "snapshots": (lambda c: c.nodes[2].update(last_log=log_id(200_000)), "snapshot --node 2"),
-    "versions": (lambda c: c.nodes[2].update(version="0.1.0"), "install one version"),
+    "versions": (lambda c: c.nodes[2].update(version="0.9.0"), "install one version"),
 }
 
 
@@ -571,14 +571,6 @@ def test_a_run_that_is_at_work_is_not_unfinished(cluster, raftctl):
 ADMIN, SHOP = {"role": "admin", "name": "ann"}, {"role": "write", "name": "shop"}
 
 
-def test_a_node_that_is_too_old_for_a_limited_token_is_named(cluster, raftctl):
-    clients = [ADMIN, {"role": "monitor", "name": "shop:prefix-rights:write:shop/"}]
-    cluster.settings = {node: {"clients": clients} for node in (1, 2, 3)}
-    assert found(raftctl, code=0) == {}
-    cluster.nodes[2]["version"] = "0.6.0"
-    assert found(raftctl)["tokens"]["evidence"].startswith("node 2 refuses every key to shop,")
-
-
 def test_a_node_that_lacks_a_token_is_named(cluster, raftctl):
     cluster.settings = {1: {"clients": [ADMIN, SHOP]}, 2: {"clients": [ADMIN]}, 3: {"clients": [SHOP, ADMIN]}}
     [one] = found(raftctl).values()
@@ -606,13 +598,6 @@ def test_settings_that_differ_are_named(cluster, raftctl, name, code):
     cluster.settings = {node: {"settings": {name: node // 3, "node_id": node}} for node in cluster.nodes}
     [one] = raftctl("doctor -o json", code=code).data["findings"]
     assert one["evidence"] == f"{name} differs: 0 on nodes 1 and 2; 1 on node 3"
-
-
-def test_the_settings_of_an_earlier_version_are_unknown(cluster, raftctl):
-    cluster.settings = {node: {"clients": [ADMIN]} for node in cluster.nodes}
-    cluster.answers("/v1/settings", problem(404, "not_found"), method="GET", node=2)
-    [one] = found(raftctl, code=0).values()
-    assert "node 2 are unknown" in one["evidence"]
 
 
 def test_a_change_of_voters_is_not_advised_as_workable_without_a_quorum(cluster, raftctl):

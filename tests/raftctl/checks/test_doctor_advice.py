@@ -156,17 +156,11 @@ def another_machine(world: World) -> None:
 
 
 def older_node(world: World) -> None:
-    world.nodes[2]["version"] = "0.0.9"
+    world.nodes[2]["version"] = "0.9.0"
     site = "".join(
         f'[contexts.demo.nodes.{node}]\ndriver = "command"\nstop = "true"\nstart = "true"\n' for node in (1, 2, 3)
     )
     world.config.write_text(f"{world.config.read_text()}\n{site}")
-
-
-def expiring_beside_older_node(world: World) -> None:
-    older_node(world)
-    world.nodes[2]["version"] = "0.6.0"
-    world.keys[b"raftctl/ttl"] = (b"", 9)
 
 
 def died(world: World) -> None:
@@ -220,6 +214,7 @@ def secure(
             "domain": "demo",
             "certificate": own,
             "authorities": authorities,
+            "authority": authorities[0],
             "links": links,
         }
     if moved:
@@ -344,10 +339,6 @@ CASES = {
         "an older node": older_node,
         "a deploy": lambda w: [status.update(application=f"v{node % 2}") for node, status in w.nodes.items()],
         "an older raftctl": lambda w: [status.update(version="99.0") for status in w.nodes.values()],
-    },
-    "expiry": {
-        "an older follower": expiring_beside_older_node,
-        "an older leader": lambda w: (expiring_beside_older_node(w), w.lead(2)),
     },
     "backup": {"none, though the context expects one": expects_backups},
     "certificates": {

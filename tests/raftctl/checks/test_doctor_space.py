@@ -68,8 +68,6 @@ def test_unused_space_in_the_nodes_files_hides_no_full_disk(cluster, found):
 @pytest.mark.parametrize(("left", "advised"), [(47, ["rejoin-node 3 --discard-old-data"]), (20, []), (500, [])])
 def test_a_node_without_room_for_a_second_copy_can_give_up_its_first(cluster, found, left, advised):
     fill(cluster, 1, 2, 3, left=left)
-    for node in cluster.nodes.values():
-        node["version"] = "0.8.0"
     cluster.nodes[3]["alarms"] = [{"code": "snapshot_rejected", "detail": "no space", "hint": "free space"}]
     assert commands(found("alarms")[0]) == advised
 
@@ -120,8 +118,8 @@ def test_the_advice_for_a_lost_quorum_names_the_quota(cluster, found):
     assert "disk space" not in advice
 
 
-def test_an_older_node_is_described_by_its_status(cluster, found):
-    cluster.nodes[2].update(version="0.6.0", free_bytes=MIB, log_bytes=64 * MIB, kv={"bytes": MIB, "file_bytes": 2 * MIB})
+def test_a_node_that_has_not_measured_its_space_is_described_by_its_status(cluster, found):
+    cluster.nodes[2].update(free_bytes=MIB, log_bytes=64 * MIB, kv={"bytes": MIB, "file_bytes": 2 * MIB})
     (finding,) = found()
     assert mentions(finding["evidence"], "log 64.0 MiB, database 2.0 MiB", "not report")
     assert commands(finding) == ["purge-log --upto snapshot --node 2"]  # a snapshot would not fit
@@ -193,14 +191,6 @@ def test_a_stopped_engine_without_old_log_needs_space(cluster, found):
     without_log, with_log = found()
     assert (commands(without_log), commands(with_log)) == ([], ["purge-log --upto snapshot --node 3"])
     assert "20.0 MiB" in without_log["fix"]
-
-
-def test_an_older_stopped_engine_needs_space_or_an_upgrade(cluster, found):
-    stop(cluster, 2)
-    cluster.nodes[2]["version"] = "0.6.0"
-    (finding,) = found()
-    assert commands(finding) == []
-    assert mentions(finding["fix"], "64.0 MiB", "upgrade")
 
 
 @pytest.mark.usefixtures("found")

@@ -190,7 +190,7 @@ def test_an_override_is_offered_only_if_a_voter_is_ill(silent, is_offered):
         "another has lost entries": (poll(replication={2: FENCED}), "fail"),
         "another may lose entries": (poll(replication={2: ARMED}), "fail"),
         "only the target": (poll(own={3: RECOVERING}, replication={3: FENCED | ARMED}), "ok"),
-        "a new learner awaits its snapshot": (poll(learners=1, own={4: {"birth": "blank"}}), "ok"),
+        "a new learner awaits its snapshot": (poll(learners=1, own={4: {"bootstrap_state": "blank"}}), "ok"),
         "a learner has lost its directory": (poll(learners=1, own={4: BLANK}), "fail"),
         "a blank node is no member": (poll(4, membership={"configs": [[1, 2, 3]]}, own={4: BLANK}), "ok"),
     },
@@ -294,12 +294,11 @@ STORE = {"keys": 1000, "bytes": 200 * MIB, "file_bytes": FILE}
 UNMEASURED = STORE | {"file_bytes": 0}
 CHECKPOINT = {"snapshot_is_point": True}
 UNCHECKED = CHECKPOINT | {"alarms": [{"code": "state_unchecked"}]}
-RELEASE_5 = {"version": "0.5.0"}
 
 
 def with_store(leader, target):
-    """Return a poll with changes to the leader and to node 3, which has the leader's version unless it is changed."""
-    both = {"kv": STORE, "version": leader.get("version", "0.4.0")}
+    """Return a poll with changes to the leader and to node 3."""
+    both = {"kv": STORE}
     return poll(own={1: both | leader, 3: both | target})
 
 
@@ -310,12 +309,7 @@ def with_store(leader, target):
         "a full snapshot": ({}, {}, FILE + ROWS),
         "a database file": (CHECKPOINT, {}, FILE),
         "a file of unknown size": (CHECKPOINT | {"kv": UNMEASURED}, {}, ROWS),
-        "an unchecked database": (UNCHECKED, {}, FILE + ROWS),
-        "release 0.5 sends an unchecked database": (UNCHECKED | RELEASE_5, {}, FILE),
-        "release 0.4 takes the file of 0.5": (CHECKPOINT | RELEASE_5, {"version": "0.4.0"}, FILE),
-        "different releases": (CHECKPOINT, {"version": "0.3.0"}, FILE + ROWS),
-        "release 0.3": ({"version": "0.3.0", "kv": UNMEASURED}, {}, ROWS),
-        "release 0.2": ({"version": "0.2.0", "kv": UNMEASURED}, {}, 2 * ROWS),
+        "an unchecked database": (UNCHECKED, {}, FILE),
     },
 )
 def test_the_target_needs_space_for_what_it_receives(leader, target, data_bytes):
@@ -325,7 +319,7 @@ def test_the_target_needs_space_for_what_it_receives(leader, target, data_bytes)
 
 
 def test_a_quota_of_unknown_size_refuses_no_rebuild():
-    observed = with_store({}, {"version": "0.9.0", "free_bytes": 0, "over_quota": True})
+    observed = with_store({}, {"free_bytes": 0, "over_quota": True})
     found = enough_space(observed, 3)
     assert (found.verdict, found.overridable) == ("warn", True)
 
@@ -335,8 +329,7 @@ def test_a_quota_of_unknown_size_refuses_no_rebuild():
     {
         "it has a full snapshot": ({}, {}, 0),
         "it sends its database file": (CHECKPOINT, {}, 0),
-        "a node of 0.4 takes that file too": (CHECKPOINT, {"version": "0.4.0"}, 0),
-        "it must take a full snapshot": (CHECKPOINT, {"version": "0.3.0"}, ROWS),
+        "it must take a full snapshot": (CHECKPOINT | {"kv": UNMEASURED}, {}, ROWS),
     },
 )
 def test_the_leader_needs_space_for_what_it_sends(leader, target, snapshot_bytes):
@@ -451,7 +444,7 @@ DISCARD = ["rejoin-node 3 --discard-old-data"]
 def lacking(missing_bytes, target=OLD_DATA, store=STORE):
     """Return a poll in which node 3 lacks so many bytes for the leader's store while it keeps its old data."""
     free = SPACE_RESERVE_BYTES + store["file_bytes"] + ROWS - missing_bytes
-    return with_store(RELEASE_5 | {"kv": store}, target | {"free_bytes": free})
+    return with_store({"kv": store}, target | {"free_bytes": free})
 
 
 @cases(
@@ -461,8 +454,7 @@ def lacking(missing_bytes, target=OLD_DATA, store=STORE):
         "the leader's file if it reports no store": ({"kv": None}, STORE, FILE),
         "the leader's file if it has applied nothing": (OLD_DATA | {"applied": None}, STORE, FILE),
         "the leader's rows if no file is measured": ({"kv": UNMEASURED}, UNMEASURED, ROWS),
-        "its log too": (OLD_DATA | {"version": "0.8.0", "log_bytes": 7}, STORE, OLD_FILE + 7),
-        "nothing if its release cannot discard": (OLD_DATA | {"version": "0.4.0"}, STORE, 0),
+        "its log too": (OLD_DATA | {"log_bytes": 7}, STORE, OLD_FILE + 7),
     },
 )
 def test_discarded_data_counts_as_free_space(target, store, old_bytes):
@@ -482,13 +474,12 @@ def test_the_space_of_the_successor_counts_if_the_target_leads(full, verdict):
 
 @pytest.mark.parametrize(("missing", "verdict"), [(0, "ok"), (1, "warn")])
 def test_a_rebuild_warns_if_the_reserve_will_not_fit(missing, verdict):
-    reserve = {"version": "0.8.0", "reserve": {"reserve_bytes": 500 * MIB, "available_bytes": 500 * MIB}}
+    reserve = {"reserve": {"reserve_bytes": 500 * MIB, "available_bytes": 500 * MIB}}
     assert enough_space(with_store(CHECKPOINT | reserve, {"free_bytes": FILE + 500 * MIB - missing}), 3).verdict == verdict
 
 
 def test_the_warning_of_the_reserve_uses_the_reserve_of_the_target():
     target = {
-        "version": "0.8.0",
         "free_bytes": FILE + 400 * MIB,
         "reserve": {"reserve_bytes": 500 * MIB, "available_bytes": 0},
     }
@@ -510,8 +501,8 @@ def test_the_warning_of_the_reserve_uses_the_reserve_of_the_target():
     },
 )
 def test_a_new_member_needs_space_for_the_data_and_should_have_its_reserve(free, flow, verdict):
-    new = {"free_bytes": free, "kv": {"file_bytes": 28672}, "version": "0.4.0"}
-    own = {1: CHECKPOINT | {"kv": STORE, "version": "0.4.0"}, 4: new}
+    new = {"free_bytes": free, "kv": {"file_bytes": 28672}}
+    own = {1: CHECKPOINT | {"kv": STORE}, 4: new}
     with_learner = poll(learners=1, own=own, replication={4: {"state": flow or "probe"}})
     observed = with_learner if flow else poll(own=own)
     assert check_space_on_new_member(observed, with_learner.status(4)).verdict == verdict
@@ -523,21 +514,21 @@ def test_the_space_of_a_new_member_is_unknown_without_a_leader_or_a_status(obser
 
 
 def test_a_new_member_that_reports_no_store_is_told_to_free_space_for_the_database_and_the_reserve():
-    new = {"free_bytes": FILE - 7 * MIB, "kv": None, "version": "0.8.0"}
-    own = {1: CHECKPOINT | {"kv": STORE, "version": "0.8.0"}, 4: new}
+    new = {"free_bytes": FILE - 7 * MIB, "kv": None}
+    own = {1: CHECKPOINT | {"kv": STORE}, 4: new}
     found = check_space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4))
     assert f"free {human_bytes(SPACE_RESERVE_BYTES + 7 * MIB)} on node 4" in found.hint
 
 
 @pytest.mark.parametrize(("free", "verdict"), [(FILE, "ok"), (STORE["bytes"], "fail")])
 def test_a_new_member_with_the_store_in_memory_needs_space_only_for_a_snapshot(free, verdict):
-    own = {1: CHECKPOINT | {"kv": STORE, "version": "0.8.0"}, 4: {"free_bytes": free, "kv": {}, "version": "0.8.0"}}
+    own = {1: CHECKPOINT | {"kv": STORE}, 4: {"free_bytes": free, "kv": {}}}
     assert check_space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
 
 
 @pytest.mark.parametrize(("free", "verdict"), [(2 * ROWS, "warn"), (2 * ROWS - 1, "fail")])
 def test_unused_pages_of_the_leader_refuse_no_member_that_gets_rows(free, verdict):
-    own = {1: {"kv": STORE, "version": "0.8.0"}, 4: {"free_bytes": free, "kv": {"file_bytes": 28672}, "version": "0.8.0"}}
+    own = {1: {"kv": STORE}, 4: {"free_bytes": free, "kv": {"file_bytes": 28672}}}
     assert check_space_on_new_member(poll(own=own), poll(learners=1, own=own).status(4)).verdict == verdict
 
 
@@ -566,7 +557,6 @@ def test_data_that_is_kept_does_not_count_as_free_space():
         "discarding saves a tenth": (lacking(70, {"kv": STORE | {"file_bytes": 7}}), False, "only 63 B", DISCARD),
         "discarding saves too little": (lacking(71, {"kv": STORE | {"file_bytes": 7}}), False, "free 71 B", []),
         "the run discards already": (lacking(OLD_FILE + 7), True, "free 7 B on node 3", []),
-        "its release cannot discard": (lacking(7, {"version": "0.4.0"}), False, "free 7 B on node 3", []),
     },
 )
 def test_a_full_target_is_told_how_to_make_space(observed, discards, words, advised):

@@ -366,7 +366,7 @@ def test_nodes_that_start_are_waited_for_and_may_have_new_addresses(raftctl, rep
     raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
     new_id = decode_plan((reported / "plan.json").read_bytes()).new_cluster_id
     cluster.voters = [1]
-    cluster.nodes = {1: cluster.nodes[1], 4: cluster._status(4) | {"cluster_id": "", "birth": "blank"}}
+    cluster.nodes = {1: cluster.nodes[1], 4: cluster._status(4) | {"cluster_id": "", "bootstrap_state": "blank"}}
     cluster.lead(None)
     cluster.nodes[1]["cluster_id"] = new_id
     refused = httpx.ConnectError("[Errno 111] Connection refused")

@@ -107,7 +107,7 @@ def test_a_node_that_is_not_the_known_member_is_refused(observed, words, advised
     assert words in found.measured
 
 
-@pytest.mark.parametrize("fields", [BLANK, {"birth": "blank"}, EARLIER_INCARNATION | {"last_log": None}])
+@pytest.mark.parametrize("fields", [BLANK, {"bootstrap_state": "blank"}, EARLIER_INCARNATION | {"last_log": None}])
 def test_a_node_with_a_new_directory_is_sent_to_a_blank_rejoin(fields):
     found = identity(poll(own={3: fields}))
     assert (found.verdict, commands(found)) == ("fail", READMIT)
@@ -115,7 +115,7 @@ def test_a_node_with_a_new_directory_is_sent_to_a_blank_rejoin(fields):
 
 
 def test_a_learner_that_is_receiving_its_first_snapshot_is_not_rebuilt():
-    observed = poll(2, learners=1, own={3: {"birth": "blank"}}, replication={3: {"state": "snapshot"}})
+    observed = poll(2, learners=1, own={3: {"bootstrap_state": "blank"}}, replication={3: {"state": "snapshot"}})
     found = identity(observed)
     assert (found.verdict, "its first snapshot" in found.measured) == ("fail", True)
 

@@ -9,10 +9,9 @@ from contextlib import closing
 import httpx
 import pytest
 
-from raftctl.client.addressing import check_is_safe, stream_from_node
+from raftctl.client.addressing import stream_from_node
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
-from raftctl.config.warning import warnings_to
 from raftctl.errors import CtlError
 from raftctl.keys.engine_client import EngineClient
 from raftctl.keys.retries import Call
@@ -63,7 +62,7 @@ def test_a_node_that_is_never_met_is_unreachable(raftctl, balance):
     assert acted == []
 
 
-def test_a_change_by_an_older_node_that_was_not_meant_is_reported(raftctl, balance):
+def test_a_change_by_a_node_that_was_not_meant_is_reported(raftctl, balance):
     acted = balance(3, refuses=False)
     error = raftctl(f"{LINE} -o json", code=9).error
     assert (error["code"], mentions(error["message"], "node 2", "node 3")) == ("needs_attention", True)
@@ -103,7 +102,7 @@ def test_every_node_is_met_behind_a_balancer(raftctl, behind):
 
 @pytest.mark.slow
 def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raftctl, behind):
-    cluster.nodes[4] = cluster._status(4) | {"birth": "blank", "cluster_id": "", "leader": None, "membership": {}}
+    cluster.nodes[4] = cluster._status(4) | {"bootstrap_state": "blank", "cluster_id": "", "leader": None, "membership": {}}
     behind.append(4)
     assert {raftctl("status -o json").data["reachable"] for _ in range(12)} == {3}
 
@@ -111,7 +110,7 @@ def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raf
 @pytest.mark.slow
 def test_init_does_not_take_the_node_that_a_balancer_chose_for_all(cluster, raftctl, behind):
     for status in cluster.nodes.values():
-        status |= {"birth": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {}}
+        status |= {"bootstrap_state": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {}}
     assert "load balancer" in raftctl("init", code=5).err
     assert cluster.mutations == []
 
@@ -154,24 +153,6 @@ def test_a_node_that_a_poll_has_missed_is_met_behind_the_balancer_when_it_return
 def test_a_node_that_was_not_named_is_said_to_be_chosen(cluster, raftctl, line):
     assert "acts on node 1" in raftctl(f"{line} -e {url(2)}").err
     assert "acts on node" not in raftctl(f"{line} -e {url(1)}").err
-
-
-def test_no_change_goes_through_a_balancer_to_nodes_before_0_3(cluster, raftctl, behind):
-    cluster.nodes[3]["version"] = "0.2.0"
-    error = raftctl("snapshot --node 2 -o json", code=5).error
-    assert (error["code"], mentions(error["message"], "0.3", "node 2")) == ("other_node", True)
-    assert cluster.mutations == []
-
-
-@pytest.mark.parametrize("is_silent", [True, False])
-def test_an_address_that_cannot_be_checked_for_a_balancer_gets_a_warning(cluster, behind, is_silent):
-    behind[:] = [2]
-    if is_silent:
-        cluster.down[2] = httpx.ConnectError("refused")
-    warnings = []
-    with closing(Http(request_timeout_s=60.0)) as http, warnings_to(lambda *lines: warnings.append(lines)):
-        check_is_safe(http, 2, url(BALANCER), is_balancer=False)
-    assert bool(warnings) == is_silent
 
 
 def test_a_stream_is_requested_again_only_if_another_node_has_refused_it(cluster):

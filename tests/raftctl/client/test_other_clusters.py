@@ -134,15 +134,6 @@ def test_a_context_may_name_its_cluster(cluster, raftctl):
     assert {3} == {node for _, node, _, _ in cluster.mutations}
 
 
-def test_nodes_of_0_1_0_name_their_cluster_in_their_status_only(cluster, raftctl):
-    raftctl("status")
-    stray(cluster, 3)
-    cluster.down |= dict.fromkeys((1, 2), httpx.ConnectError("[Errno 111] Connection refused"))
-    cluster.answers("/livez", *[httpx.Response(200)] * 9, method="GET", node=3)
-    raftctl("kv put key value --timeout 0", code=None)
-    assert [] == cluster.mutations
-
-
 def test_the_first_command_after_a_recovery_reaches_the_new_cluster(cluster, raftctl):
     cluster.keys[b"key"] = (b"v", 3)
     raftctl("status")
@@ -209,7 +200,7 @@ def recover(cluster, *voters, **status):
     cluster.voters = list(voters)
     cluster.lead(voters[0], 10**9)
     for node in cluster.nodes:
-        blank = {"cluster_id": "", "birth": "blank", "membership": {"nodes": {}}, "leader": None, "term": 0}
+        blank = {"cluster_id": "", "bootstrap_state": "blank", "membership": {"nodes": {}}, "leader": None, "term": 0}
         cluster.nodes[node] |= {"cluster_id": "e" * 32, **status} if node in voters else blank
 
 
@@ -293,7 +284,7 @@ def test_a_change_that_a_deposed_leader_never_committed_hides_no_member(cluster,
 
 
 def lose_disk(cluster, node):
-    cluster.nodes[node] |= {"cluster_id": "", "birth": "blank", "leader": None, "incarnation": "f" * 32}
+    cluster.nodes[node] |= {"cluster_id": "", "bootstrap_state": "blank", "leader": None, "incarnation": "f" * 32}
     cluster.nodes[node]["membership"] = {"configs": [], "nodes": {}}
 
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
+
 import httpx
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY
-from raftctl.client.progress import await_last_entry
+from raftctl.client.progress import ProgressSampler, await_last_entry
+from raftctl.deadline import Deadline
 from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 from tests.raftctl.maintenance_cluster import OperationsCluster
+from tests.raftctl.polls import poll
 
 pytestmark = pytest.mark.usefixtures("clock")
 
@@ -18,10 +22,6 @@ YES = "--yes --confirm demo"
 
 def stall(cluster, *nodes):
     cluster.nodes[1] |= {"waiting_ms": dict.fromkeys(map(str, nodes), 40_000), "stalled_members": nodes}
-
-
-def make_leader_old(cluster):
-    del cluster.nodes[1]["waiting_ms"], cluster.nodes[1]["stalled_members"]
 
 
 def findings(raftctl, code):
@@ -87,33 +87,35 @@ def test_doctor_reports_a_failed_engine_once(cluster, raftctl):
 
 def test_doctor_suspects_the_mount_of_an_empty_node(cluster, raftctl):
     cluster.nodes[3]["incarnation"] = "f" * 32
-    cluster.nodes[3].update(birth="blank")
+    cluster.nodes[3].update(bootstrap_state="blank")
     assert "mounted" in raftctl("doctor", code=10).out
 
 
-@pytest.mark.slow
-def test_raftctl_measures_for_an_older_leader(cluster, raftctl):
-    make_leader_old(cluster)
-    cluster.target(3).update(matching=log_id(99), lag=1)
-    raftctl("health", code=10)
+UNMEASURED = {"waiting_ms": {}, "stalled_members": []}
+"""A leader that does not measure progress, like that of etcd."""
 
 
-def test_older_leader_that_is_out_of_service_is_stalled(cluster, raftctl):
-    make_leader_old(cluster)
-    cluster.nodes[1]["out_of_service"] = "its data is damaged"
-    raftctl("health", code=11)
+def stalled_by_samples(next_poll):
+    return ProgressSampler(Deadline(60.0)).observe(next_poll).leader.stalled_members
 
 
-def test_follower_that_always_trails_an_older_leader_makes_progress(cluster, raftctl):
-    def write(_request):
-        last = cluster.nodes[1]["last_log"]
-        cluster.nodes[1]["last_log"] = log_id(last["index"] + 1)
-        for node in (2, 3):
-            cluster.target(node).update(matching=last, lag=1)
+def test_the_sampler_finds_a_follower_that_stores_nothing():
+    assert stalled_by_samples(lambda: poll(own={1: UNMEASURED}, replication={3: {"matching": log_id(99)}})) == (3,)
 
-    make_leader_old(cluster)
-    cluster.hooks.append(write)
-    raftctl("health")
+
+def test_the_sampler_counts_a_leader_that_is_out_of_service_as_stalled():
+    assert stalled_by_samples(lambda: poll(own={1: UNMEASURED | {"out_of_service": "its data is damaged"}})) == (1,)
+
+
+def test_for_the_sampler_a_follower_that_always_trails_makes_progress():
+    indexes = itertools.count(100)
+
+    def next_poll():
+        index = next(indexes)
+        leader = UNMEASURED | dict.fromkeys(("last_log", "committed", "applied"), log_id(index + 1))
+        return poll(own={1: leader}, replication={3: {"matching": log_id(index)}, 2: {"matching": log_id(index)}})
+
+    assert stalled_by_samples(next_poll) == ()
 
 
 @pytest.mark.slow
@@ -123,7 +125,6 @@ def test_write_before_the_stop_reveals_a_hanging_disk(cluster, raftctl, command)
         if LOCK_KEY in cluster.keys:
             cluster.target(3).update(matching=log_id(99), lag=1)
 
-    make_leader_old(cluster)
     cluster.hooks.append(hang)
     assert raftctl(f"{command} {YES}", code=None).code != 0
     assert "/v1/node/stop-raft" not in cluster.paths
@@ -136,7 +137,6 @@ def test_write_before_a_voter_leaves_reveals_a_hanging_disk(cluster, raftctl, ve
         if "/v1/barrier" in cluster.paths:
             cluster.target(3).update(matching=log_id(99), lag=1)
 
-    make_leader_old(cluster)
     cluster.hooks.append(hang)
     assert raftctl(f"member {verb} 2 {YES} -o json", code=5).error["rule_ids"] == ["quorum-after"]
     assert cluster.paths == ["/v1/barrier"]

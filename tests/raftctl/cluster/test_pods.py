@@ -112,7 +112,7 @@ def test_empty_pods_are_restored_before_anybody_thinks_of_init(advice, cluster):
     cluster.lead(None)
     for status in cluster.nodes.values():
         empty = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": True, "incarnations": {}}
-        status |= {"birth": "uninitialised", "cluster_id": "", "membership": empty, "last_log": None, "term": 0}
+        status |= {"bootstrap_state": "uninitialised", "cluster_id": "", "membership": empty, "last_log": None, "term": 0}
     text = advice()
     assert 0 < text.find(pods.RESTORE) < text.find("raftctl init")
 
@@ -131,7 +131,7 @@ def test_the_command_of_an_alarm_runs_in_the_pod(advice, cluster):
 
 
 def test_settings_tokens_and_versions_come_from_a_rollout_and_a_secret(advice, cluster):
-    cluster.nodes[3]["version"] = "0.5.0"
+    cluster.nodes[3]["version"] = "0.9.0"
     for node in cluster.nodes:
         cluster.settings[node] = {
             "settings": {"raft.heartbeat_ms": node},
@@ -158,7 +158,13 @@ def test_a_certificate_is_renewed_outside_the_pods(advice, cluster):
     }
     for node, status in cluster.nodes.items():
         certificate = authority | {"names": [f"node-{node}.demo"], "issuer": "CA"}
-        status["tls"] = {"mode": "require", "domain": "demo", "certificate": certificate, "authorities": [authority]}
+        status["tls"] = {
+            "mode": "require",
+            "domain": "demo",
+            "certificate": certificate,
+            "authorities": [authority],
+            "authority": authority,
+        }
     cluster.nodes[3]["tls"]["certificate"]["not_after"] = "2001-01-01T00:00:00Z"
     text = advice()
     assert "on your computer: raftctl cert renew node-3" in text

@@ -98,7 +98,6 @@ def test_doctor_names_the_service_of_a_node_that_is_down(raftctl, cluster):
     ("known", "path", "advice"),
     [
         (SERVICE, "/etc/raft/tokens", "raftctl cluster apply"),
-        (None, "/etc/raft/tokens", "raftctl cluster apply"),
         ({"config": "/run/raft/node.toml"}, "/etc/raft/secret/tokens", "Kubernetes secret"),
         ({"config": "/srv/node.toml"}, "/srv/tokens", "node 2 reads /srv/tokens"),
     ],

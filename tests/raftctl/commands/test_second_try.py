@@ -82,12 +82,12 @@ def with_empty_nodes(cluster, raftctl):
     with_files(cluster, raftctl)
     nothing = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": False}
     for status in cluster.nodes.values():
-        status |= {"cluster_id": "", "birth": "blank", "state": "follower", "leader": None, "membership": nothing}
+        status |= {"cluster_id": "", "bootstrap_state": "blank", "state": "follower", "leader": None, "membership": nothing}
 
     def restore(_request):
         backup = Path("x.raftbackup").read_bytes()
         cluster_id = cluster_id_of(backup[-32:], "1" * 32)
-        cluster.nodes, cluster.voters = {1: cluster.nodes[1] | {"cluster_id": cluster_id, "birth": "started"}}, [1]
+        cluster.nodes, cluster.voters = {1: cluster.nodes[1] | {"cluster_id": cluster_id, "bootstrap_state": "started"}}, [1]
         cluster.lead(1, 10**9)
         return httpx.Response(200, json={"received_bytes": len(backup), "cluster_id": cluster_id})
 

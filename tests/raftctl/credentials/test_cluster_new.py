@@ -158,13 +158,12 @@ def test_a_context_that_cannot_be_saved_leaves_nothing(raftctl, here, monkeypatc
     assert files() == {}
 
 
-@pytest.mark.parametrize("line", ["cert renew", "cluster new orders --renew"])
-def test_renewal_replaces_all_certificates_but_revoked_ones(raftctl, here, line):
+def test_renewal_replaces_all_certificates_but_revoked_ones(raftctl, here):
     raftctl("cluster new orders 10.0.0.1")
     raftctl("cert client bob --role read")
     raftctl("token revoke bob")
     before = files()
-    raftctl(line)
+    raftctl("cert renew")
     assert changed(before) == [
         *("certs/client-admin.crt", "certs/client-admin.key", "certs/node-1.crt"),
         *("orders-1/node-1.crt", "orders-1/node-1.key"),

@@ -20,7 +20,6 @@ CHANGES = [
     "cert renew",
     "cert ca --renew",
     "cert ca --renew --domain orders",
-    "cluster new orders --renew",
 ]
 
 

@@ -85,10 +85,6 @@ def test_a_second_token_without_the_prefixes_causes_a_warning(raftctl, tokens):
 
 def test_the_list_of_the_nodes_has_the_real_roles(cluster, raftctl, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    names = ["shop:prefix-rights:read:a/", "odd:prefix-rights:admin"]  # a node before 0.7 accepts the second
-    cluster.settings = {1: {"clients": [{"role": "monitor", "name": name} for name in names]}}
+    cluster.settings = {1: {"clients": [{"role": "monitor", "name": "shop:prefix-rights:read:a/"}]}}
     items = raftctl("token list -o json").data["items"]
-    assert [(one["name"], one["role"], one["prefixes"]) for one in items] == [
-        ("shop", "read", ["a/"]),
-        (names[1], "monitor", None),
-    ]
+    assert [(one["name"], one["role"], one["prefixes"]) for one in items] == [("shop", "read", ["a/"])]

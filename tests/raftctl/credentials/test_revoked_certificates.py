@@ -53,7 +53,7 @@ def issue(raftctl):
         ["cert client bob --role admin"],
         ["cert client Bob --role admin --renew"],
         ["cert client bob --renew", "cert client bob --renew --role admin"],
-        ["cluster new orders --renew", "cert client bob --role admin", "cluster new orders --renew"],
+        ["cert renew", "cert client bob --role admin", "cert renew"],
     ],
 )
 def test_a_revocation_outlasts_the_name(raftctl, first, again):

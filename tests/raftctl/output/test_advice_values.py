@@ -114,26 +114,6 @@ def test_a_command_is_never_broken(width):
     assert all(len(line) <= width or line.startswith("raftctl") for line in lines.splitlines())
 
 
-@pytest.mark.parametrize(
-    ("hint", "steps"),
-    [
-        ("raftctl rejoin-node 3 --blank", [("", Command("rejoin-node", 3, blank=True))]),
-        (
-            "stop it; then: raftctl member add 4=h:1,http://h:2",
-            [("stop it", None), ("then", Command("member add", "4=h:1,http://h:2"))],
-        ),
-        ("if it lasts, raftctl doctor finds the cause", [("if it lasts, this finds the cause", Command("doctor"))]),
-        (
-            "raftctl drain 2, then raftctl trigger snapshot",
-            [("", Command("drain", 2)), ("then", Command("trigger snapshot"))],
-        ),
-        ("raftctl cannot say; see /bin/raftctl status", [("raftctl cannot say", None), ("see /bin/raftctl status", None)]),
-    ],
-)
-def test_the_hint_of_a_released_node_becomes_steps(hint, steps):
-    assert list(Hinted(hint=hint).advice.steps) == steps
-
-
 @given(
     st.lists(st.sampled_from(["raftctl ", "member add", " 1=$(x)", " --to", " 2", " URL", ", ", "; ", "'", " so"])).map(
         "".join

@@ -61,10 +61,10 @@ def test_a_refusal_fits(cluster, screen, line, down):
 
 
 def test_the_wide_status_keeps_the_versions(cluster, screen):
-    cluster.nodes[3]["version"] = "0.7.1"
+    cluster.nodes[3]["version"] = "0.9.1"
     shown = screen("status -o wide")[1]
     assert_fits(shown)
-    assert re.search(r"(?m)^ +3 .* 0\.7\.1 ", shown)
+    assert re.search(r"(?m)^ +3 .* 0\.9\.1 ", shown)
 
 
 def test_only_the_rules_that_fail_are_shown(cluster, screen):
@@ -174,7 +174,7 @@ def test_adding_a_member_shows_its_catch_up(cluster, raftctl):
 
 def test_a_restore_fits_with_its_question(cluster, screen, tmp_path):
     for status in cluster.nodes.values():
-        status |= {"cluster_id": "", "birth": "blank", "state": "follower", "leader": None, "membership": {}}
+        status |= {"cluster_id": "", "bootstrap_state": "blank", "state": "follower", "leader": None, "membership": {}}
     (tmp_path / "x.raftbackup").write_bytes(backup_of(KEYS))
     code, shown = screen(f"backup restore {tmp_path}/x.raftbackup {' '.join(map(member, (1, 2, 3)))}")
     assert code == ExitCode.DECLINED, shown
@@ -203,7 +203,7 @@ def test_purging_all_without_snapshots_advises_snapshots_of_all(cluster, raftctl
 
 def test_a_node_that_is_down_has_no_lag_and_a_blank_one_is_no_learner(cluster, raftctl):
     cluster.down[2] = REFUSED
-    cluster.nodes[3].update(state="learner", birth="blank")
+    cluster.nodes[3].update(state="learner", bootstrap_state="blank")
     rows = [line.split() for line in raftctl("status").out.splitlines() if line.startswith("   ")]
     assert (rows[1][9], rows[2][1:3]) == ("-", ["voter", "blank"])
 

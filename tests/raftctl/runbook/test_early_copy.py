@@ -156,11 +156,6 @@ def test_a_repeated_comparison_that_allows_no_copy_says_so(cluster, raftctl):
     assert "the cluster then allowed no copy" in raftctl(LINE).err
 
 
-def snapshot_on_an_old_leader(cluster, index):
-    cluster.answers(SOURCE, problem(404, "not_found"))
-    cluster.nodes[1].update(snapshot=log_id(index + 1))
-
-
 SPOILERS = {
     "purged": lambda cluster, index: cluster.nodes[1].update(snapshot=log_id(index + 1), purged=log_id(index + 1)),
     "node 2 has become": lambda cluster, _: cluster.elect(2, cluster.nodes[1]["term"] + 1),
@@ -168,7 +163,6 @@ SPOILERS = {
     "differs": lambda cluster, _: cluster.nodes[3]["early_copy"].update(file_hash="bb"),
     "no longer keeps": lambda cluster, _: cluster.answers(SOURCE, httpx.Response(200, json={"kept": False})),
     "has no copy": lambda cluster, _: cluster._discard_early_copy(3, {}),
-    "taken a snapshot": snapshot_on_an_old_leader,
 }
 
 
@@ -227,8 +221,6 @@ def test_a_proof_at_a_marker_entry_reads_the_disk(cluster, raftctl):
     ("option", "node", "change"),
     [
         ("--discard-old-data", 3, {}),
-        ("", 1, {"version": "0.6.0"}),
-        ("", 3, {"version": "0.6.0"}),
         ("", 1, {"snapshot_is_point": False}),
         ("", 1, {"purged": None}),
         ("", 1, {"kv": {"keys": 1, "bytes": 1, "file_bytes": 4096}}),

@@ -186,16 +186,14 @@ PURGE = '[[steps]]\ndo = "purge-log"\nnodes = [2]\nupto = 60\n'
 
 
 @pytest.mark.parametrize(
-    ("steps", "version", "keeping", "purging"),
+    ("steps", "keeping", "purging"),
     [
-        (SNAPSHOT + PURGE, "0.9.0", [2], "nodes 1 and 3"),
-        (SNAPSHOT + PURGE, "0.8.0", [], "nodes 1, 2 and 3"),
-        (PURGE + SNAPSHOT, "0.9.0", [2], "nodes 1, 2 and 3"),
+        (SNAPSHOT + PURGE, [2], "nodes 1 and 3"),
+        (PURGE + SNAPSHOT, [2], "nodes 1, 2 and 3"),
     ],
-    ids=["before a purge", "on an older node", "after a purge"],
+    ids=["before a purge", "after a purge"],
 )
-def test_an_automatic_purge_is_left_out_or_planned(cluster, raftctl, book, steps, version, keeping, purging):
-    cluster.nodes[2]["version"] = version
+def test_an_automatic_purge_is_left_out_or_planned(cluster, raftctl, book, steps, keeping, purging):
     plan = raftctl(f"runbook run {book(steps)} --yes").err
     assert keeping == [node for _method, node, _path, body in cluster.mutations if body == {"keep_log": True}]
     assert f"automatic purge of {purging}" in plan

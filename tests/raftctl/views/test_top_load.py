@@ -12,7 +12,7 @@ from raftctl.views.dashboard import lines
 from raftctl.views.samples import Sampler
 from tests.raftctl.fake_cluster import REFUSED, url
 
-OLD_METRICS = b"raft_kv_polls 7\n"
+OTHER_METRICS = b"raft_kv_polls 7\n"
 
 
 def metrics(**counts):
@@ -62,7 +62,7 @@ def test_many_long_names_leave_room_for_numbers_and_events(observe):
     assert "\x1b" not in "".join(shown)
 
 
-@pytest.mark.parametrize("other", [httpx.Response(200, content=OLD_METRICS), httpx.Response(403), REFUSED])
+@pytest.mark.parametrize("other", [httpx.Response(200, content=OTHER_METRICS), httpx.Response(403), REFUSED])
 def test_json_names_the_nodes_that_are_not_counted(cluster, raftctl, other):
     cluster.answers("/metrics", httpx.Response(200, content=metrics(a=1)), method="GET", node=1)
     cluster.answers("/metrics", other, method="GET", node=2)
@@ -82,8 +82,8 @@ def test_refused_writes_are_summed_over_the_nodes(cluster, observe, raftctl):
     assert "4 writes refused" in raftctl("top --count 1").out
 
 
-def test_the_load_of_older_nodes_is_unknown(observe):
-    assert LoadMeter().take(0.0, observe(), dict.fromkeys((1, 2, 3), OLD_METRICS)) is None
+def test_the_load_is_unknown_without_its_series(observe):
+    assert LoadMeter().take(0.0, observe(), dict.fromkeys((1, 2, 3), OTHER_METRICS)) is None
 
 
 def test_a_pipe_gets_only_the_active_credentials(cluster, raftctl):

@@ -370,16 +370,15 @@ def test_the_follower_that_lags_least_is_asked_first_and_then_the_leader():
     assert order(observed()) == [3, 2, 1]
     assert order(observed(), failed={3: "busy"}) == [2, 1]
     assert order(observed(n3={"node_id": 9})) == [2, 1, 9]  # no member
-    assert order(observed(n3={"free_bytes": 1000})) == [2, 1]
+    assert order(observed(n3={"free_bytes": 1000, "application": "a"})) == [2, 1]
     store = {"free_bytes": 1000, "kv": KeyValueCounts(keys=1, bytes=10**9)}
-    assert order(observed(n3=store | {"version": "0.3.0"})) == [3, 2, 1]  # it streams
-    assert order(observed(n3=store | {"version": "0.2.0"})) == [2, 1]
+    assert order(observed(n3=store)) == [3, 2, 1]  # it streams
     assert order(observed(n3={"state": "shutdown"}, n2={"bootstrap_state": "blank"})) == [1]
     assert order(observed(n2={"applied": LogId(2, 1, 101)}), stale=True)[0] == 2
     with pytest.raises(
         CtlError, match="node 1 has no running engine; node 2 has no data yet; node 3 has 1000 B free"
     ) as error:
-        order(observed(n1={"fatal": "disk"}, n2={"applied": None}, n3={"free_bytes": 1000}))
+        order(observed(n1={"fatal": "disk"}, n2={"applied": None}, n3={"free_bytes": 1000, "application": "a"}))
     assert error.value.exit_code == 5
     with pytest.raises(CtlError, match="node 1 failed: a; node 2 failed: b; node 3 failed: c"):
         order(observed(), failed={1: "a", 2: "b", 3: "c"})
@@ -557,7 +556,7 @@ def test_a_damaged_download_is_removed_and_freed_on_the_node(raftctl, served, tm
     assert (list(tmp_path.glob("x*")), served.freed) == ([], ["7"])
 
 
-@pytest.mark.parametrize(("store", "purges"), [({"keys": 1}, False), (None, True)], ids=["keys", "application"])
-def test_the_plan_names_the_purge_that_follows_a_snapshot(cluster, raftctl, tmp_path, store, purges):
-    cluster.nodes[2]["kv"] = store
+@pytest.mark.parametrize(("application", "purges"), [("", False), ("Orders/1", True)], ids=["keys", "application"])
+def test_the_plan_names_the_purge_that_follows_a_snapshot(cluster, raftctl, tmp_path, application, purges):
+    cluster.nodes[2]["application"] = application
     assert ("purges its log" in raftctl(f"backup save {tmp_path} --node 2 --dry-run").out) == purges

@@ -30,13 +30,13 @@ def reply(received: int, cluster_id: str | None = None) -> httpx.Response:
 @pytest.fixture(autouse=True)
 def _empty_nodes(cluster):
     for status in cluster.nodes.values():
-        status |= {"cluster_id": "", "birth": "blank", "state": "follower", "leader": None, "membership": {}}
+        status |= {"cluster_id": "", "bootstrap_state": "blank", "state": "follower", "leader": None, "membership": {}}
 
 
 def begin(cluster, file) -> str:
     """Let node 1 lead the cluster that it makes of the file; return its id."""
     cluster_id = cluster_id_of(file.read_bytes()[-32:], cluster.nodes[1]["incarnation"])
-    cluster.nodes, cluster.voters = {1: cluster.nodes[1] | {"cluster_id": cluster_id, "birth": "started"}}, [1]
+    cluster.nodes, cluster.voters = {1: cluster.nodes[1] | {"cluster_id": cluster_id, "bootstrap_state": "started"}}, [1]
     cluster.lead(1, 10**9)
     return cluster_id
 
@@ -116,7 +116,7 @@ def test_a_repetition_plans_only_what_is_left(cluster, raftctl, file, voters, le
     nodes, cluster_id = cluster.nodes, begin(cluster, file)
     cluster.nodes, cluster.voters, cluster.learners = nodes, voters, learners
     for node in (*voters, *learners):
-        nodes[node] |= {"cluster_id": cluster_id, "birth": "started"}
+        nodes[node] |= {"cluster_id": cluster_id, "bootstrap_state": "started"}
     cluster.lead(1)
     line = f"backup restore {file} {member(1)} {member(2)} {member(3)}"
     cluster.answers("/v1/kv/raftctl/lock", problem(403, "forbidden"), method="PUT")  # the run ends after its plan
@@ -137,7 +137,7 @@ def test_a_node_without_space_for_the_backup_is_refused(cluster, raftctl, file, 
 
 
 def test_a_disk_that_fills_during_the_upload_is_named_with_what_to_do(cluster, raftctl, file):
-    full = problem(500, "fatal", "writing failed with ENOSPC; hint: free space", hint="read the node's log")
+    full = problem(500, "fatal", "writing failed with ENOSPC", hint="free space")
     cluster.answers(PATH, reply(0), full, method="PUT")
     error = raftctl(f"backup restore {file} {member(1)} --yes -o json", code=10).error
     assert error["message"] == "the restore failed on node 1: writing failed with ENOSPC"

@@ -70,18 +70,17 @@ def test_a_run_is_one_line_unless_the_output_is_wide(cluster, raftctl):
         assert count == len(raftctl(f"history {options}").out.splitlines()) - 1
 
 
-def test_silent_and_older_nodes_are_named(cluster, raftctl):
+def test_silent_and_failing_nodes_are_named(cluster, raftctl):
     recorded(cluster, n1=[])
     cluster.down[3] = httpx.ConnectError("refused")
     result = raftctl("history -o json")
     assert ([1], False) == (result.data["nodes"], result.data["complete"])
-    silent, older = result.document["warnings"]
+    silent, failing = result.document["warnings"]
     assert mentions(silent, "node 3", "not answer")
-    assert "node 2, because version" in older
+    assert "no history from node 2:" in failing
 
 
 def test_a_history_that_no_node_gives_is_an_error(cluster, raftctl):
-    raftctl("history", code=5)
     cluster.answers("/v1/history", *[problem(403, "forbidden")] * 3, method="GET")
     raftctl("history", code=12)
 

@@ -182,7 +182,7 @@ def admitted(cluster):
         (lambda cluster: cluster.target(3).update(state="reverted"), "is fenced"),
         (lambda cluster: cluster.nodes[3].update(alarms=[OLDER_COPY]), "is fenced"),
         (lambda cluster: cluster.nodes[3].update(WIPED), "is recovering"),
-        (lambda cluster: cluster.nodes[3].update(incarnation="f" * 32, birth="blank"), "is not admitted"),
+        (lambda cluster: cluster.nodes[3].update(incarnation="f" * 32, bootstrap_state="blank"), "is not admitted"),
         (admitted, "is not admitted"),
         (lambda cluster: cluster.down.update({3: REFUSED}), "does not answer"),
     ],

@@ -92,7 +92,7 @@ def blank(cluster):
     """Nodes that are in no cluster yet."""
     nothing = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": False}
     for status in cluster.nodes.values():
-        status |= {"birth": "blank", "leader": None, "state": "follower", "membership": nothing, "cluster_id": ""}
+        status |= {"bootstrap_state": "blank", "leader": None, "state": "follower", "membership": nothing, "cluster_id": ""}
     return cluster
 
 
@@ -105,7 +105,7 @@ def test_init_names_all_endpoints_as_members(blank, cluster, raftctl):
 @pytest.mark.parametrize("options", ["", "--yes", "--dry-run"])
 def test_init_of_another_cluster_than_the_one_named_is_refused(cluster, raftctl, options):
     for node, status in cluster.nodes.items():
-        status |= {"birth": "blank", "leader": None, "state": "follower", "node_id": node}
+        status |= {"bootstrap_state": "blank", "leader": None, "state": "follower", "node_id": node}
     error = raftctl(f"init {options} --confirm wrong -o json", code=5).error
     assert ("confirmation_mismatch", True) == (error["code"], "cluster 'demo'" in error["message"])
     assert [] == cluster.mutations
@@ -164,7 +164,7 @@ def test_init_without_all_of_them_is_refused(cluster, raftctl):
 
 
 def test_an_abort_goes_to_a_node_that_is_prepared(blank, cluster, raftctl):
-    blank.nodes[3].update(birth="prepared")
+    blank.nodes[3].update(bootstrap_state="prepared")
     raftctl("init --abort")
     assert [("POST", 3, "/v1/init", {"abort": True})] == cluster.mutations
 
@@ -173,10 +173,10 @@ def test_an_abort_goes_to_a_node_that_is_prepared(blank, cluster, raftctl):
 @pytest.mark.parametrize(("afterwards", "code"), [("blank", 0), ("prepared", 7), ("started", 7)])
 def test_an_abort_whose_reply_is_lost_succeeds_only_if_the_node_is_blank(blank, cluster, raftctl, afterwards, code):
     def reply_is_lost(request):
-        blank.nodes[3].update(birth=afterwards)
+        blank.nodes[3].update(bootstrap_state=afterwards)
         raise httpx.ReadError("connection reset", request=request)
 
-    blank.nodes[3].update(birth="prepared")
+    blank.nodes[3].update(bootstrap_state="prepared")
     cluster.answers("/v1/init", reply_is_lost)
     assert ("discarded" in raftctl("init --abort", code=code).out) == (code == 0)
 

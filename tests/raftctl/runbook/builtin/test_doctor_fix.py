@@ -114,19 +114,6 @@ def test_a_drain_is_not_undone(cluster, raftctl):
     assert commands(raftctl(FIX)) == []
 
 
-@pytest.mark.parametrize(
-    ("program", "fixes"), [("Orders/0123456789ab/snapshot", []), ("Orders/0123456789ab/digest", ["rejoin-node 3"])]
-)
-def test_a_difference_starts_a_rebuild_only_if_it_proves_damage(cluster, raftctl, program, fixes):
-    cluster.damage(3)
-    cluster.nodes[3]["alarms"][0]["detail"] = (
-        "node 3 is out of service: its state after entry 4 differs from that of nodes 1, 2"
-    )
-    reply = {"index": 101, "digest": "cd" * 32, "program": program}
-    cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=3)
-    assert commands(raftctl("doctor --fix --dry-run -o json", code=10)) == fixes
-
-
 def no_quorum(cluster, _raftctl):
     cluster._stop_raft(3, {})
     cluster.down[2] = REFUSED

@@ -170,10 +170,8 @@ def test_a_node_that_does_not_come_back_holds_the_others_up(cluster, raftctl):
 
 @pytest.mark.slow
 def test_plan_and_result_say_what_a_restart_of_the_engine_applies(cluster, raftctl):
-    cluster.nodes[3]["version"] = "0.1.0"
     steps = " ".join(raftctl("rolling-restart --dry-run -o json").data["steps"])
-    assert "restarts only the engine of nodes 2 and 1, which reads node.toml again" in steps
-    assert "node 3 runs version 0.1, which reads node.toml only when its process starts" in steps
+    assert "restarts only the engine of nodes 2, 3 and 1, which reads node.toml again" in steps
     assert "to upgrade, restart the process with --driver command, ssh, local or manual" in steps
     assert "reloaded:  node.toml of nodes 2, 3 and 1 (the processes were not restarted)" in raftctl(RESTART).out
 

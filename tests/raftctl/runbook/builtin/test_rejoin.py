@@ -59,7 +59,7 @@ def test_the_wipe_names_the_node_the_cluster_and_the_barrier(cluster, raftctl):
         ("others-healthy", lambda c: c.target(2).update(lag=6000)),
         ("others-healthy", lambda c: c.target(2).update(last_ack_ms_ago=5000.0)),
         ("no-other-recovering", lambda c: c.nodes[2].update(recovering={"until": None, "reason": "wiped"})),
-        ("no-other-recovering", lambda c: c.nodes[2].update(birth="blank")),
+        ("no-other-recovering", lambda c: c.nodes[2].update(bootstrap_state="blank")),
         ("no-other-recovering", lambda c: c.target(2).update(revert_armed=True)),
         ("holders-without-target", lambda c: c.down.update({2: REFUSED})),
         ("holders-without-target", lambda c: c.target(2).update(state="unreachable")),
@@ -407,15 +407,13 @@ def test_the_digest_of_another_program_is_no_mismatch(cluster, raftctl):
     ("leader", "target", "warns"),
     [
         ({"application": "a"}, {"application": "b"}, True),
-        ({"version": "0.4.0"}, {"application": "b"}, True),
-        ({"application": "a"}, {"version": "0.4.0"}, True),
-        ({"application": "a"}, {"application": "a", "version": "0.6.0"}, False),
-        ({"version": "0.4.0"}, {}, False),
+        ({"application": "a"}, {"application": "a"}, False),
+        ({}, {}, False),
     ],
 )
 def test_the_plan_warns_of_a_comparison_that_may_not_work(cluster, raftctl, leader, target, warns, is_lost):
-    cluster.nodes[1] |= {"version": "0.5.0"} | leader
-    cluster.nodes[3] |= {"version": "0.5.0"} | target
+    cluster.nodes[1] |= leader
+    cluster.nodes[3] |= target
     if is_lost:
         cluster.lose(3)
     assert ('"comparable"' in raftctl(f"{LINE} --dry-run -o json").out) == warns
@@ -455,7 +453,7 @@ def test_the_run_ends_when_the_node_has_no_alarm_any_more(cluster: RejoinCluster
         ("one-leader", lambda c: c.nodes[2].update(leader=2, term=9)),
         ("config-settled", lambda c: c.nodes[1]["membership"].update(committed=False)),
         ("others-healthy", lambda c: c.target(2).update(lag=6000)),
-        ("no-other-recovering", lambda c: c.nodes[2].update(birth="blank")),
+        ("no-other-recovering", lambda c: c.nodes[2].update(bootstrap_state="blank")),
         ("quorum-without-target", lambda c: c.down.update({2: REFUSED})),
         ("quorum-without-target", lambda c: c.target(2).update(state="unreachable")),
         ("quorum-without-target", lambda c: c.target(2).update(state="reverted")),
@@ -602,12 +600,6 @@ def test_the_plan_says_if_the_node_is_drained_again(cluster: RejoinCluster, raft
     assert ("drain node 3 again" in raftctl(f"{LINE} --dry-run").out) == (drained == 3)
 
 
-def test_a_node_that_cannot_retire_its_directory_is_to_be_emptied_by_hand(cluster: RejoinCluster, raftctl):
-    cluster.target(3).update(state="reverted")
-    cluster.answers("/v1/node/retire", problem(404, "not_found"))
-    assert "move its data directory away" in raftctl(f"{BLANK} -o json", code=5).error["hint"]
-
-
 @pytest.mark.parametrize("line", [LINE, BLANK])
 def test_an_older_copy_is_not_advised_to_start_empty_without_a_quorum_to_admit_it(cluster: RejoinCluster, raftctl, line):
     cluster.nodes[3].update(alarms=[{"code": "older_copy", "detail": "d", "hint": "h", "node": 3}])
@@ -656,7 +648,7 @@ def test_a_node_that_may_only_be_stopped_is_not_advised_to_discard_its_directory
 def test_without_a_quorum_of_the_others_a_lost_directory_is_put_back(cluster: RejoinCluster, raftctl):
     cluster.lead(None)
     for node in (2, 3):
-        cluster.nodes[node].update(incarnation="f" * 32, birth="blank")
+        cluster.nodes[node].update(incarnation="f" * 32, bootstrap_state="blank")
     hint = raftctl(f"{BLANK} -o json", code=5).error["hint"]
     assert "restore the data directory of node 2 as it was when the node stopped" in hint
 
@@ -839,13 +831,8 @@ def test_a_rebuilt_node_that_is_elected_is_compared_with_another_voter(cluster, 
     [
         ({}, {"free_bytes": 0}, "364.0 MiB"),
         ({"snapshot_is_point": False}, {"free_bytes": 0}, "464.0 MiB"),
-        ({}, {"free_bytes": 0, "version": "0.2.0"}, "464.0 MiB"),
         ({"alarms": [{"code": "state_unchecked", "detail": "not converted"}]}, {"free_bytes": 0}, "364.0 MiB"),
-        ({"version": "0.4.0", "alarms": [{"code": "state_unchecked", "detail": "old"}]}, {"free_bytes": 0}, "464.0 MiB"),
-        ({"version": "0.3.0", "kv": {"keys": 1, "bytes": 100 * 2**20}}, {"free_bytes": 0}, "264.0 MiB"),
-        ({"version": "0.3.0", "kv": {"keys": 1, "bytes": 100 * 2**20}}, {"free_bytes": 0, "version": "0.3.0"}, "164.0 MiB"),
         ({"free_bytes": 2**20}, {}, "32.0 MiB"),
-        ({"free_bytes": 2**26}, {"version": "0.2.0"}, "132.0 MiB"),
     ],
 )
 def test_space_check_counts_what_each_end_writes(cluster, raftctl, leader, target, needed):

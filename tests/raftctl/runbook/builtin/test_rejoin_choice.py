@@ -28,7 +28,6 @@ STATES = {
 FAULTS = {
     "log": (CHECK_LOG, lambda _request: httpx.Response(200, json={"problems": ["entry 7: wrong checksum"]})),
     "data": ("/v1/digest", lambda _request: problem(500, "storage_failed")),
-    "older node": (CHECK_LOG, lambda _request: problem(404, "not_found")),
 }
 
 
@@ -186,15 +185,14 @@ def test_a_rebuilt_node_that_cannot_be_checked_is_not_wiped_again(cluster, raftc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["catch-up", "prove", "disarm"])
-@pytest.mark.parametrize(("fault", "code"), [("log", 14), ("older node", 0)])
-def test_a_resume_checks_the_log_wherever_the_run_was_killed(cluster, raftctl, killer, step, fault, code):
+def test_a_resume_checks_the_log_wherever_the_run_was_killed(cluster, raftctl, killer, step):
     raftctl(LINE)
     (run,) = read_runs()
     kept = next(one["seq"] for one in run.records if (one["event"], one.get("step")) == ("step_begun", step))
     run.path.write_bytes(b"".join(run.path.read_bytes().splitlines(keepends=True)[:kept]))
     run.path.with_suffix(".receipt.json").unlink()
-    cluster.answers(*FAULTS[fault], method="GET", node=3)
-    raftctl(f"runs resume {run.run_id}", code=code)
+    cluster.answers(*FAULTS["log"], method="GET", node=3)
+    raftctl(f"runs resume {run.run_id}", code=14)
     assert unfinished() == []
 
 

@@ -30,9 +30,8 @@ def test_the_refusal_names_a_command_that_works(cluster, raftctl, flow):
     assert (cluster.state_of(3), cluster.retired[3]) == (WELL, {})
 
 
-@pytest.mark.parametrize("status", [{"free_bytes": 1000}, {"version": "0.4.0"}])
-def test_nothing_is_deleted_if_that_cannot_help(cluster, raftctl, status):
-    cluster.nodes[3] |= status
+def test_nothing_is_deleted_if_that_cannot_help(cluster, raftctl):
+    cluster.nodes[3]["free_bytes"] = 1000
     assert raftctl(f"{DISCARD} -o json", code=5).error["rule_ids"] == ["space"]
 
 
