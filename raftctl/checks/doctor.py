@@ -23,6 +23,7 @@ from raftctl.checks import (
 from raftctl.checks.advice import workable
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.etcd import doctor as etcd_rules
+from raftctl.checks.health import takes_no_writes
 from raftctl.checks.runs import with_run
 from raftctl.cluster.releases import TO_UPGRADE, why_too_old
 from raftctl.errors import ExitCode
@@ -121,16 +122,6 @@ def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
     if not facts.now.statuses:
         codes = {node.error.code for node in facts.now.nodes if node.error is not None}
         return ExitCode.AUTH if codes & {"unauthorized", "forbidden"} else ExitCode.UNREACHABLE
-    if _takes_no_writes(facts):
+    if takes_no_writes(facts.now):
         return ExitCode.NO_QUORUM
     return ExitCode.DEGRADED if report.worst in {Severity.WARN, Severity.BAD} else ExitCode.DONE
-
-
-def _takes_no_writes(facts: DoctorInput) -> bool:
-    """Return whether the poll shows that the cluster cannot take writes."""
-    quorum = facts.now.quorum
-    if quorum.is_lost or facts.now.has_stalled_leader:
-        return True
-    if quorum.unknown:  # a voter that was not polled may lead, or complete the quorum
-        return False
-    return not quorum.takes_writes or facts.now.leader is None

@@ -100,6 +100,11 @@ def health_of(observed: Observation, *besides: Check) -> Health:
     return Health(worst, tuple(checks))
 
 
+def takes_no_writes(observed: Observation) -> bool:
+    """Return whether a poll in which some node answers has the verdict `NO_QUORUM`, for `health` and `doctor` alike."""
+    return Condition.NO_QUORUM in {_leader(observed).condition, _quorum(observed).condition}
+
+
 def _ok_or_degraded(name: str, ok: bool, measured: str) -> Check:
     """Return a check whose failure makes the cluster degraded."""
     return Check(name, Condition.OK if ok else Condition.DEGRADED, measured)

@@ -233,7 +233,7 @@ class Operator:
         later = utc(time.time() + 365 * 86400)
         for number, status in self.world.nodes.items():
             tls = status["tls"]
-            issuers = [*tls["authorities"], *tls.get("intermediates", [])]
+            issuers = [tls["authority"], *tls["authorities"], *tls.get("intermediates", [])]
             for one in [tls["certificate"]] if node == number else issuers if node == 0 else []:
                 one |= {"not_before": utc(time.time()), "not_after": later}
         return True

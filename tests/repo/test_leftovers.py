@@ -49,6 +49,16 @@ LEFTOVERS = [
         "raftctl 0.9.0 sends only this name of `expect_engine_run` with a wipe.",
     ),
     (
+        "raftctl/cluster/history.py",
+        "expect_life",
+        "The audit lines of wipes by raftctl 0.9.0 have this field. Once it is deleted, `history` merely shows the field.",
+    ),
+    (
+        "tests/repo/test_docs.py",
+        "RELEASED_ADDRESSES",
+        "The programs and alerts of 0.9.0 print these addresses. The next release lists those that 0.10 prints.",
+    ),
+    (
         "raftctl/error_codes.py",
         "another_life",
         "A node of 0.9.0 sends this code in place of `incarnation_changed`.",

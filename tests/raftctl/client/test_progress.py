@@ -80,6 +80,12 @@ def test_refusal_names_the_stall_and_points_to_doctor(cluster, raftctl, command)
     assert "doctor" in error["hint"]
 
 
+@pytest.mark.parametrize("command", ["health", "doctor"])
+def test_a_leader_that_has_lost_contact_with_its_quorum_takes_no_writes(cluster, raftctl, command):
+    cluster.nodes[1]["last_quorum_acked_ms_ago"] = 60_000.0
+    raftctl(command, code=11)
+
+
 def test_doctor_reports_a_failed_engine_once(cluster, raftctl):
     cluster.nodes[3].update(state="shutdown", fatal="ENOSPC", alarms=[{"code": "engine_failed", "detail": "ENOSPC"}])
     assert findings(raftctl, 10) == {("engine", 3), ("tolerance", None)}

@@ -230,7 +230,9 @@ def test_no_copy_is_planned_or_asked_for_if_it_cannot_help(cluster, raftctl, opt
     cluster.nodes[node].update(change)
     assert "copy the leader's data" not in raftctl(f"{LINE} {option} --dry-run").out
     raftctl(f"{LINE} {option}")
-    assert not any("early" in f"{path}{body}" for _, _, path, body in cluster.mutations if "/v1/kv" not in path)
+    assert not any(
+        "early" in path or body.get("early_copy") for _, _, path, body in cluster.mutations if "/v1/kv" not in path
+    )
 
 
 @pytest.mark.slow
