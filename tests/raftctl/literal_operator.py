@@ -124,6 +124,12 @@ ENDLESS = {"watch": ["--count", "1"], "top": ["--count", "1"]}
 READS = {"context", "health", "nodes", "runs", "status", "watch", "top"}
 
 
+def note_authority(tls: Json) -> None:
+    """Set the CA in use in a node's status, after its certificate or its CAs have changed."""
+    issuers = [one for one in tls["authorities"] if one["subject"] == tls["certificate"]["issuer"]]
+    tls["authority"] = max(issuers, key=lambda one: one["not_after"], default=None)
+
+
 class Operator:
     """`did`: the fixes that were followed."""
 
@@ -221,7 +227,7 @@ class Operator:
         self.raftctl("", *shlex.split(found[1]))
         tls = self.world.nodes[node]["tls"]
         (tls["certificate"],) = certificate_bodies(self.world.config.parent / "certs" / found[2])
-        tls["authority"] = max(tls["authorities"], key=lambda authority: authority["not_after"])
+        note_authority(tls)
         for status in self.world.nodes.values():
             status["tls"].pop("peers", None)
             if status["tls"].pop("failures", None):
@@ -233,7 +239,7 @@ class Operator:
         later = utc(time.time() + 365 * 86400)
         for number, status in self.world.nodes.items():
             tls = status["tls"]
-            issuers = [tls["authority"], *tls["authorities"], *tls.get("intermediates", [])]
+            issuers = [*tls["authorities"], *tls.get("intermediates", [])]
             for one in [tls["certificate"]] if node == number else issuers if node == 0 else []:
                 one |= {"not_before": utc(time.time()), "not_after": later}
         return True
@@ -246,6 +252,7 @@ class Operator:
         for number, status in self.world.nodes.items():
             if node in {0, number}:
                 status["tls"]["authorities"] = certificate_bodies(self.world.config.parent / "certs" / "ca.crt")
+                note_authority(status["tls"])
         return True
 
     def set_tls(self, node: int, found: re.Match[str]) -> bool:
