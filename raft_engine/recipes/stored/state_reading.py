@@ -22,7 +22,9 @@ from raft_engine.recipes.stored.leases import Recorded
 from raft_engine.recipes.stored.state import EXACT, MAGIC, RECORDED, SESSIONS_MAX, TRACKED, State
 from raft_engine.recipes.stored.state_writing import LEASES, PROGRAMS, SESSIONS, VERSIONS
 
-_LEFT_OUT_HINT: Final = "snapshots before 0.5.0 left it out; if it had changed, stop the clients and see the upgrade notes"
+_LEFT_OUT_HINT: Final = (
+    "snapshots before 0.5.0 left it out; if it had changed, set it again (docs/upgrade.md#older-releases)"
+)
 
 logger = logging.getLogger("raft_engine.recipes")
 
