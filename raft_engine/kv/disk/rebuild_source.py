@@ -1,6 +1,6 @@
 """What the store on disk does for the rebuild of another node: it hashes at a mark, and holds its file for a transfer.
 
-For a transfer, the database file is *held*: it is checkpointed, and a view keeps it unchanged while it is
+For a transfer, the database file is held: it is checkpointed, and a view keeps it unchanged while it is
 verified, hashed and sent (`file_transfer.py`). `reserved_file.py` keeps such a file ahead of time.
 """
 
