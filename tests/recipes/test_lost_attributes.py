@@ -1,17 +1,20 @@
 """No version of a class hides data without declaring that: recipes/versions/removing.py, starting.py."""
 
+import asyncio
+
 import pytest
 
-from raft_engine import ConfigError, Rejected, Replicated, Shared, command, prepare_deploy, query
+from raft_engine import ConfigError, Rejected, Replicated, Shared, command, new_cluster, prepare_deploy, query
 from raft_engine.recipes.versions import starting
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import in_memory
 from tests.polling import until
 from tests.recipes.versions import version
-from tests.service.services import node_of
+from tests.service.services import Services, node_of
 
 RECEIPTS = [("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")]
 RENAMED = [*RECEIPTS, ("receipts", "slips")]
+SOLD_OUT = [("#attribute", "left: int = 1"), ("#effect", "self.left = 0")]
 RETIRED = [("#attribute", 'raft_retired = ("receipts",)')]
 
 
@@ -50,10 +53,47 @@ async def test_a_node_that_starts_without_a_quorum_stops_once_it_has_one(started
 
 @pytest.mark.slow
 async def test_a_running_member_knows_that_a_zero_is_data(started):
-    services = await with_data(started, 3, [("#attribute", "left: int = 1"), ("#effect", "self.left = 0")])
+    services = await with_data(started, 3, SOLD_OUT)
     await services.stop(1)
     await services.start(1, state_machine=version().Served)
     await until(lambda: "lacks the attribute left" in (node_of(services.rafts[1]).fatal or ""))
+
+
+@pytest.mark.slow
+async def test_a_rename_does_not_turn_a_zero_back_into_the_initial_value(started):
+    services = await with_data(started, 1, SOLD_OUT)
+    await services.stop(1)
+    with pytest.raises(ConfigError, match="lacks the attribute left"):
+        await services.start(1, state_machine=version(*SOLD_OUT, ("left", "stock")).Served)
+
+
+@pytest.mark.slow
+async def test_an_empty_attribute_may_be_renamed(started):
+    unused = ("#attribute", "receipts: list[int]")
+    services = await with_data(started, 1, [unused])
+    await services.stop(1)
+    await services.start(1, state_machine=version(unused, ("receipts", "slips")).Served)
+    assert await services.rafts[1].state_machine.look(lambda app: app.slips) == []
+
+
+@pytest.mark.slow
+async def test_a_restore_under_another_id_does_not_hide_a_renamed_attribute(started, tmp_path):
+    services = await with_data(started, 1)
+    backup = tmp_path / "backup"
+    with await services.rafts[1].backup() as made:
+        backup.write_bytes(b"".join(made))
+    await services.stop()
+    restored = Services(tmp_path / "restored", 1, services.machine)
+    restored.members = {7: restored.members[1]}
+    place = {"node_id": 7, "address": restored.members[7].raft, "cluster": "shop"}
+    await asyncio.to_thread(new_cluster, restored.directory(7), state_machine=services.machine, backup=backup, **place)
+    try:
+        with pytest.raises(ConfigError, match="lacks the attribute receipts"):
+            await restored.start(state_machine=version(*RENAMED).Served)
+        await restored.start()
+        assert await restored.rafts[7].state_machine.look(lambda app: app.receipts) == [1]
+    finally:
+        await restored.stop()
 
 
 @pytest.mark.slow

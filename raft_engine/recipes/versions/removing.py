@@ -111,12 +111,17 @@ def removed_attributes(state: State, members: Collection[int]) -> set[str]:
 
     An attribute that this node's class lists in `raft_local` does not count as removed.
     """
-    recorded_programs = state.programs.in_force(members).values()
+    recorded_programs = state.programs.in_force(_announced_among(state, members)).values()
     if not recorded_programs:
         return set()
     own_program = state.program
     lacking_here = [recorded.missing_in(own_program) for recorded in recorded_programs]
     return set.intersection(*lacking_here).difference(state.machine.raft_local)
+
+
+def _announced_among(state: State, members: Collection[int]) -> Collection[int]:
+    """Return the members whose programs describe the data. After a restore under other ids, these are the former members."""
+    return state.programs.running(members).keys() or state.programs.of_members.keys()
 
 
 def why_data_is_lost(state: State, members: Collection[int], filled: Collection[str] = ()) -> str:
@@ -126,12 +131,16 @@ def why_data_is_lost(state: State, members: Collection[int], filled: Collection[
 
     Args:
         filled: The attributes that a member has reported as changed. This node does not know the initial value of an
-            attribute that it lacks, so by itself it takes a stored 0 or False for no data.
+            attribute that it lacks, so by itself it takes a stored 0 or False for no data, unless a new attribute may
+            have taken its place with another value.
     """
-    if not state.programs.running(members):
+    if not state.programs.of_members:
         return ""
     undeclared = removed_attributes(state, members).difference(state.machine.raft_retired)
-    lost = sorted(name for name in undeclared if name in filled or _has_stored_data(state, name))
+    stored = {name: value for name, (_annotation, value) in state.foreign.items() if name in undeclared}
+    if stored and not _adds_initial_data(state, members):
+        stored = {name: value for name, value in stored.items() if _is_data(value)}
+    lost = sorted(undeclared.intersection([*filled, *stored]))
     if not lost:
         return ""
     return (
@@ -141,8 +150,15 @@ def why_data_is_lost(state: State, members: Collection[int], filled: Collection[
     )
 
 
-def _has_stored_data(state: State, name: str) -> bool:
-    _annotation, value = state.foreign.get(name, ("", None))
+def _adds_initial_data(state: State, members: Collection[int]) -> bool:
+    """Return whether this version has a new attribute that does not begin empty, such as a renamed `stock = 100`."""
+    tracker = state.tracker
+    recorded = state.programs.running(_announced_among(state, members)).values()
+    added = tracker.used.intersection(tracker.first, *map(state.program.missing_in, recorded))
+    return any(_is_data(tracker.first_value(name)) for name in added)
+
+
+def _is_data(value: object) -> bool:
     is_plain = type(value) in SCALARS or isinstance(value, Sized)
     return bool(value) if is_plain else True
 
