@@ -39,6 +39,7 @@ from raft_engine.management.protocol.access import (
 )
 from raft_engine.management.protocol.proxies import Network
 from raft_engine.server.node_exposure import (
+    RISK_ALARMS,
     Exposure,
     Waivers,
     Wording,
@@ -102,6 +103,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     served_class: str | None = None
     """`Shared` or `MODULE:CLASS`, if the file selects a class instead of the key-value store."""
     reserve_bytes: int = RESERVE_BYTES
+    waivers: Waivers = msgspec.field(default_factory=Waivers)
+    """The risks that node.toml accepts."""
 
     @property
     def exposure(self) -> Exposure:
@@ -209,8 +212,18 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         plaintext=_optional(security_table, "security.insecure_allow_plaintext", bool) or False,
         anyone=_optional(security_table, "security.insecure_allow_anyone", bool) or False,
     )
-    risk_alarms = alarms_of_accepted_risks(config.exposure, waivers, _wording_of_risks(config))
-    return msgspec.structs.replace(config, alarms=(*config.alarms, *risk_alarms))
+    return with_alarms_of_risks(msgspec.structs.replace(config, waivers=waivers))
+
+
+def with_alarms_of_risks(config: NodeConfig) -> NodeConfig:
+    """Return the settings of a node.toml with the alarms that the rule for who may listen gives for their ports.
+
+    Raises:
+        ConfigError: A risk is not accepted.
+    """
+    other_alarms = [alarm for alarm in config.alarms if alarm.code not in RISK_ALARMS]
+    risk_alarms = alarms_of_accepted_risks(config.exposure, config.waivers, _wording_of_risks(config))
+    return msgspec.structs.replace(config, alarms=(*other_alarms, *risk_alarms))
 
 
 def settings_by_name(config: NodeConfig) -> dict[str, object]:

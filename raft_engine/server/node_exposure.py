@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
+from typing import Final
 
 import msgspec
 
@@ -18,6 +19,8 @@ from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
+
+RISK_ALARMS: Final = frozenset({"insecure_plaintext", "insecure_anyone"})
 
 
 class Waivers(msgspec.Struct, frozen=True, kw_only=True):

@@ -22,7 +22,7 @@ from raft_engine.common.settings.node_toml import parse_node_toml
 from raft_engine.common.texts.text import read_text
 from raft_engine.errors import ConfigError
 from raft_engine.server.file_watch import FileWatch
-from raft_engine.server.node_config import NodeConfig, TokensSettingError, load_node_config
+from raft_engine.server.node_config import NodeConfig, TokensSettingError, load_node_config, with_alarms_of_risks
 from raft_engine.types.metrics import Alarm
 
 logger = logging.getLogger("raft_engine.node")
@@ -64,20 +64,29 @@ class SettingsFile:
         sections can be used now. This works even if other settings need a restart of the process.
 
         `listen.dual_stack` is taken too, because it overrides what those sections mean for IPv4.
+
+        The ports stay where they are, so the two sections must be safe for the present addresses, not only for the file's.
         """
         in_file = await self._read_and_update_alarm()
         if in_file is None:
             return present
-        names = ", ".join(token.name for token in in_file.security.tokens) or "none"
-        logger.info("[security] in %s was read again; tokens: %s", self._path, names)
-        return msgspec.structs.replace(
+        wanted = msgspec.structs.replace(
             present,
             security=in_file.security,
             tls=in_file.tls,
             tokens_file=in_file.tokens_file,
             alarms=in_file.alarms,
             dual_stack=in_file.dual_stack,
+            waivers=in_file.waivers,
         )
+        try:
+            wanted = with_alarms_of_risks(wanted)
+        except ConfigError:
+            self._warn_of_restart(["[listen]"], present)
+            return present
+        names = ", ".join(token.name for token in in_file.security.tokens) or "none"
+        logger.info("[security] in %s was read again; tokens: %s", self._path, names)
+        return wanted
 
     async def take_up(self, present: NodeConfig) -> NodeConfig:
         """Return the settings for an engine that is about to start again.

@@ -6,12 +6,15 @@ import asyncio
 import os
 import threading
 
+import msgspec
 import pytest
 
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import load_tokens
 from raft_engine.server import file_watch
 from raft_engine.server.file_watch import FileWatch
+from raft_engine.server.node_config import load_node_config
+from raft_engine.server.settings_file import SettingsFile
 from tests.server.node_files import Files, running
 from tests.tokens import hash_token
 
@@ -104,3 +107,17 @@ async def test_repeated_checks_share_a_thread_that_ends_with_them(monkeypatch):
     checking.cancel()
     await asyncio.to_thread(first.join)
     assert first is second
+
+
+@pytest.mark.parametrize("kept", ["", "insecure_allow_plaintext = true\n"], ids=["no waiver", "no tokens"])
+async def test_a_reload_judges_the_address_on_which_the_node_still_listens(files, kept):
+    on_loopback = files.path(1).read_text()
+    files.path(1).write_text(f"{on_loopback}insecure_allow_plaintext = true\n")
+    exposed = msgspec.structs.replace(load_node_config(files.path(1)), listen_management="0.0.0.0:9101")
+    file = SettingsFile(files.path(1))
+    reloaded = await file.read_security(exposed)
+    assert [alarm.code for alarm in reloaded.alarms] == ["insecure_plaintext"]
+
+    files.path(1).write_text(on_loopback.replace('tokens = "tokens"\n', kept))
+    assert await file.read_security(reloaded) is reloaded
+    assert [alarm.code for alarm in file.alarms] == ["settings_need_process"]
