@@ -81,7 +81,11 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
-    """A run as `status` shows it: see `RunBody` in `management/protocol/schema.py`."""
+    """A run of a runbook that is in progress (`running`), or that stopped before its end.
+
+    `text` says which runbook it is, who started it, and which step it has reached. `nodes` are the
+    nodes that it is working on. `command` is what to type to finish a stopped run.
+    """
 
     id: str
     running: bool

@@ -7,8 +7,8 @@ import math
 import time
 
 import msgspec
-from msgspec import UNSET, UnsetType
 
+from raft_engine.common import replies, status_reply
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.settings.deployment import here
@@ -17,6 +17,7 @@ from raft_engine.lifecycle.early_copy import CopyProgress
 from raft_engine.lifecycle.full_disk import FullDisk
 from raft_engine.management.control import NodeControl
 from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.problems import step_bodies
 from raft_engine.store_access.store_reads import Counts
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.comparison import Comparison
@@ -57,8 +58,8 @@ def metrics_of(node: NodeControl) -> RaftMetrics:
     )
 
 
-def log_id_body(log_id: LogId) -> schema.LogIdBody | None:
-    return schema.LogIdBody(log_id.term, log_id.node_id, log_id.index) if log_id.index else None
+def log_id_body(log_id: LogId) -> status_reply.LogId | None:
+    return status_reply.LogId(log_id.term, log_id.node_id, log_id.index) if log_id.index else None
 
 
 def log_id_of(body: schema.LogIdBody) -> LogId:
@@ -88,31 +89,31 @@ def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:
     return None
 
 
-def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> schema.Status:
+def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> status_reply.Status:
     """Return the body of `/v1/status`."""
     alarms = (*node.alarms, *metrics.alarms)
     fatal = node.fatal or metrics.fatal
     early_copy = node.early_copy.progress
     full_disk = node.member.full_disk
     log_bytes = counts.log_bytes if full_disk is None or full_disk.log is None else full_disk.log.size_bytes
-    return schema.Status(
+    return status_reply.Status(
         cluster=node.cluster,
         cluster_id=node.cluster_id,
-        continues={old: log_id_body(last) for old, last in node.continues.items()} or UNSET,
+        continues={old: log_id_body(last) for old, last in node.continues.items()},
         node_id=node.node_id,
         incarnation=node.incarnation,
         boot_count=node.boot_count,
         engine_starts=node.member.engine_starts,
         version=node.version,
-        application=node.application_version or UNSET,
-        set_aside=node.set_aside or UNSET,
+        application=node.application_version,
+        set_aside=msgspec.convert(node.set_aside, status_reply.SetAside | None, from_attributes=True),
         advertised=_address_body(node.advertised),
         birth=node.member.bootstrap_state.value,
         bootstrap_state=node.member.bootstrap_state.value,
         state=metrics.state.value,
         recovering=_recovery_body(metrics),
         term=metrics.term,
-        vote=schema.VoteBody(metrics.vote.term, metrics.vote.node_id, metrics.vote.committed),
+        vote=status_reply.Vote(metrics.vote.term, metrics.vote.node_id, metrics.vote.committed),
         leader=metrics.leader,
         last_log=log_id_body(metrics.last_log),
         committed=log_id_body(metrics.committed),
@@ -124,29 +125,29 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         membership=_membership_body(metrics),
         building_snapshot=metrics.building_snapshot,
         restoring=_restoring_body(metrics),
-        early_copy=UNSET if early_copy is None else early_copy_body(early_copy),
-        reading=is_reading() or UNSET,
+        early_copy=None if early_copy is None else early_copy_body(early_copy),
+        reading=is_reading(),
         transfer_to=metrics.transfer_to,
         last_quorum_acked_ms_ago=_rounded(metrics.last_quorum_acked_ms_ago),
         election_timeout_max_ms=node.election_timeout_max_ms,
         runtime_config=runtime_config_body(metrics.runtime_flags),
-        alarms=[_alarm_body(alarm) for alarm in alarms],
+        alarms=tuple(map(_alarm_body, alarms)),
         excluded=exclusion(alarm.code for alarm in alarms),
         full_disk=_full_disk_body(full_disk),
-        over_quota=node.member.is_over_quota or UNSET,
+        over_quota=node.member.is_over_quota,
         fatal=fatal,
         fatal_code=node.fatal_code if fatal else None,
         free_bytes=0 if node.member.is_over_quota else counts.free_bytes,
-        log_bytes=UNSET if log_bytes is None else log_bytes,
-        reserve=reserve_body(node) or UNSET,
-        kv=schema.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes or UNSET),
-        run=_run_body(counts, node.cluster_id),
+        log_bytes=log_bytes,
+        reserve=reserve_body(node),
+        kv=status_reply.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes),
+        run=None if counts.lock is None else counts.lock.summary(node.cluster_id, dt.datetime.now(dt.UTC)),
         out_of_service=metrics.out_of_service or None,
         scrub=None if node.comparison is None else _scrub_body(node.comparison),
         tls=_tls_body(node.tls, metrics.membership.membership),
         # The next two fields belong together, and are left out if no wait is measured.
-        waiting_ms={node_id: round(waited_ms) for node_id, waited_ms in metrics.waiting_ms.items()} or UNSET,
-        stalled_members=metrics.stalled_members if metrics.waiting_ms else UNSET,
+        waiting_ms={node_id: round(waited_ms) for node_id, waited_ms in metrics.waiting_ms.items()},
+        stalled_members=metrics.stalled_members if metrics.waiting_ms else None,
         sync_ms=_median_sync_ms(node),
         leader_priority=node.leader_priority,
         stalled_recently=metrics.stalled_recently,
@@ -154,12 +155,12 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
     )
 
 
-def reserve_body(node: NodeControl) -> schema.ReserveBody | None:
+def reserve_body(node: NodeControl) -> status_reply.Reserve | None:
     """Return the state of the disk reserve, if a running engine has measured it."""
     reserve = node.reserve
     if reserve is None or node.raft is None or node.fatal or (space := reserve.own.last) is None:
         return None
-    return schema.ReserveBody(
+    return status_reply.Reserve(
         reserve_bytes=space.reserve_bytes,
         available_bytes=space.available_bytes,
         has_space=space.surplus_bytes >= 0,
@@ -168,31 +169,33 @@ def reserve_body(node: NodeControl) -> schema.ReserveBody | None:
     )
 
 
-def early_copy_body(copy: CopyProgress) -> schema.EarlyCopyBody:
-    return schema.EarlyCopyBody(copy.index, copy.state, copy.stored_bytes, copy.size_bytes, copy.error, copy.file_hash)
+def early_copy_body(copy: CopyProgress) -> status_reply.EarlyCopyStatus:
+    return status_reply.EarlyCopyStatus(
+        copy.index, copy.state, copy.stored_bytes, copy.size_bytes, copy.error, copy.file_hash
+    )
 
 
-def _median_sync_ms(node: NodeControl) -> float | UnsetType:
+def _median_sync_ms(node: NodeControl) -> float | None:
     """Return the median duration of the log's latest syncs, if the engine runs and has measured any."""
     if node.raft is None:
-        return UNSET
+        return None
     return _if_measured(median(node.raft.counters.log_syncs.latest_ms))
 
 
-def _replication_bodies(metrics: RaftMetrics) -> dict[int, schema.ReplicationBody] | UnsetType:
+def _replication_bodies(metrics: RaftMetrics) -> dict[int, status_reply.Replication] | None:
     if metrics.replication is None:
-        return UNSET
+        return None
     return {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())}
 
 
-def _full_disk_body(full_disk: FullDisk | None) -> schema.FullDiskBody | UnsetType:
+def _full_disk_body(full_disk: FullDisk | None) -> status_reply.FullDisk | None:
     if full_disk is None or not full_disk.may_purge:
-        return UNSET
-    return schema.FullDiskBody(full_disk.purgeable_bytes, full_disk.needed_bytes)
+        return None
+    return status_reply.FullDisk(full_disk.purgeable_bytes, full_disk.needed_bytes)
 
 
-def _scrub_body(comparison: Comparison) -> schema.ScrubBody:
-    return schema.ScrubBody(
+def _scrub_body(comparison: Comparison) -> status_reply.Scrub:
+    return status_reply.Scrub(
         finished_at=utc(comparison.finished_at),
         index=comparison.index,
         equal=list(comparison.equal),
@@ -202,14 +205,7 @@ def _scrub_body(comparison: Comparison) -> schema.ScrubBody:
     )
 
 
-def _run_body(counts: Counts, cluster_id: str) -> schema.RunBody | None:
-    if counts.lock is None:
-        return None
-    run = counts.lock.summary(cluster_id, dt.datetime.now(dt.UTC))
-    return None if run is None else schema.RunBody(**msgspec.structs.asdict(run))
-
-
-def _tls_body(tls: NodeTls, membership: Membership) -> schema.TlsBody | None:
+def _tls_body(tls: NodeTls, membership: Membership) -> status_reply.Tls | None:
     loaded = tls.loaded
     links = tls.links()
     if loaded is None:
@@ -217,24 +213,26 @@ def _tls_body(tls: NodeTls, membership: Membership) -> schema.TlsBody | None:
     unlinked = membership.nodes.keys() - links.keys()
     failures_of_unlinked = {node_id: why for node_id, why in sorted(tls.failures.items()) if node_id in unlinked}
     trust_path = loaded.own.path(time.time())
-    return schema.TlsBody(
+    return status_reply.Tls(
         mode=loaded.settings.mode,
         domain=loaded.settings.domain,
         certificate=_certificate_body(loaded.own.chain[0]),
-        authorities=[_certificate_body(authority) for authority in loaded.own.authorities],
-        intermediates=[_certificate_body(one) for one in trust_path.intermediates],
+        authorities=tuple(map(_certificate_body, loaded.own.authorities)),
+        intermediates=tuple(map(_certificate_body, trust_path.intermediates)),
         authority=None if trust_path.authority is None else _certificate_body(trust_path.authority),
         peers={node_id: _certificate_body(one) for node_id, one in tls.certificates_of(membership.nodes).items()},
         links=dict(sorted(links.items())),
         failures={
-            node_id: schema.TlsFailureBody(why.reason, why.detail, str(why.hint), steps_of(why.hint))
+            node_id: status_reply.TlsFailure(
+                why.reason, why.detail, hint=str(why.hint), hint_steps=step_bodies(steps_of(why.hint))
+            )
             for node_id, why in failures_of_unlinked.items()
         },
     )
 
 
-def _certificate_body(certificate: Certificate) -> schema.CertificateBody:
-    return schema.CertificateBody(
+def _certificate_body(certificate: Certificate) -> status_reply.Certificate:
+    return status_reply.Certificate(
         names=certificate.names or (certificate.subject,),
         subject=certificate.subject,
         issuer=certificate.issuer,
@@ -244,15 +242,15 @@ def _certificate_body(certificate: Certificate) -> schema.CertificateBody:
     )
 
 
-def runtime_config_body(flags: RuntimeFlags) -> schema.RuntimeConfigBody:
-    return schema.RuntimeConfigBody(flags.enable_tick, flags.enable_heartbeat, flags.enable_elect, flags.enable_pre_vote)
+def runtime_config_body(flags: RuntimeFlags) -> status_reply.RuntimeConfig:
+    return status_reply.RuntimeConfig(flags.enable_tick, flags.enable_heartbeat, flags.enable_elect, flags.enable_pre_vote)
 
 
 def action_reply(
     node: NodeControl, action: str, requested: dict[str, object], outcome: TriggerOutcome, metrics: RaftMetrics
-) -> schema.ActionReply:
+) -> replies.ActionReply:
     """Return the result of an action, with leader and term after it."""
-    return schema.ActionReply(
+    return replies.ActionReply(
         action=action,
         node=node.node_id,
         requested=requested,
@@ -265,9 +263,11 @@ def action_reply(
     )
 
 
-def barrier_reply(outcome: BarrierOutcome) -> schema.BarrierReply:
+def barrier_reply(outcome: BarrierOutcome) -> replies.BarrierReply:
     log_id = outcome.log_id
-    return schema.BarrierReply(schema.LogIdBody(log_id.term, log_id.node_id, log_id.index), sorted(outcome.acked_by))
+    return replies.BarrierReply(
+        status_reply.LogId(log_id.term, log_id.node_id, log_id.index), tuple(sorted(outcome.acked_by))
+    )
 
 
 def _plain(value: object) -> object:
@@ -275,28 +275,28 @@ def _plain(value: object) -> object:
     return log_id_body(value) if isinstance(value, LogId) else value
 
 
-def _address_body(address: NodeAddress) -> schema.AddressBody:
-    return schema.AddressBody(raft=address.raft, management=address.management)
+def _address_body(address: NodeAddress) -> status_reply.Address:
+    return status_reply.Address(raft=address.raft, management=address.management)
 
 
-def _recovery_body(metrics: RaftMetrics) -> schema.RecoveryBody | None:
+def _recovery_body(metrics: RaftMetrics) -> status_reply.Recovery | None:
     recovery = metrics.recovery
-    return None if recovery is None else schema.RecoveryBody(log_id_body(recovery.until), recovery.reason)
+    return None if recovery is None else status_reply.Recovery(log_id_body(recovery.until), recovery.reason)
 
 
-def _restoring_body(metrics: RaftMetrics) -> schema.RestoringBody | None:
+def _restoring_body(metrics: RaftMetrics) -> status_reply.Restoring | None:
     restoring = metrics.restoring
     if restoring is None:
         return None
-    return schema.RestoringBody(log_id_body(restoring.snapshot), restoring.restored_bytes, restoring.size_bytes)
+    return status_reply.Restoring(log_id_body(restoring.snapshot), restoring.restored_bytes, restoring.size_bytes)
 
 
-def _membership_body(metrics: RaftMetrics) -> schema.MembershipBody:
+def _membership_body(metrics: RaftMetrics) -> status_reply.Membership:
     stored = metrics.membership
     membership = stored.membership
-    return schema.MembershipBody(
-        configs=[sorted(config) for config in membership.configs],
-        learners=sorted(membership.learners),
+    return status_reply.Membership(
+        configs=tuple(tuple(sorted(config)) for config in membership.configs),
+        learners=tuple(sorted(membership.learners)),
         nodes={node_id: _address_body(address) for node_id, address in sorted(membership.nodes.items())},
         log_id=log_id_body(stored.log_id),
         committed=stored.log_id == metrics.committed_membership.log_id,
@@ -304,7 +304,7 @@ def _membership_body(metrics: RaftMetrics) -> schema.MembershipBody:
     )
 
 
-def _incarnations(membership: Membership) -> dict[int, list[str]]:
+def _incarnations(membership: Membership) -> dict[int, tuple[str, ...]]:
     """Return the incarnations in the configurations, by node id. A node has two incarnations while
     a joint change replaces its incarnation.
     """
@@ -315,11 +315,11 @@ def _incarnations(membership: Membership) -> dict[int, list[str]]:
             incarnations_of_node = by_node.setdefault(node_id, [])
             if incarnation not in incarnations_of_node:
                 incarnations_of_node.append(incarnation)
-    return by_node
+    return {node_id: tuple(incarnations) for node_id, incarnations in by_node.items()}
 
 
-def _replication_body(target: ReplicationMetrics) -> schema.ReplicationBody:
-    return schema.ReplicationBody(
+def _replication_body(target: ReplicationMetrics) -> status_reply.Replication:
+    return status_reply.Replication(
         matching=log_id_body(target.matching),
         lag=target.lag,
         state=target.state.value,
@@ -334,12 +334,13 @@ def _replication_body(target: ReplicationMetrics) -> schema.ReplicationBody:
     )
 
 
-def _alarm_body(alarm: Alarm) -> schema.AlarmBody:
-    return schema.AlarmBody(alarm.code, alarm.detail, alarm.hint, alarm.node, alarm.hint_steps or steps_of(alarm.hint))
+def _alarm_body(alarm: Alarm) -> status_reply.Alarm:
+    steps = step_bodies(alarm.hint_steps or steps_of(alarm.hint))
+    return status_reply.Alarm(alarm.code, alarm.detail, alarm.node, hint=alarm.hint, hint_steps=steps)
 
 
-def _if_measured(millis: Millis | None) -> float | UnsetType:
-    return UNSET if millis is None else round(millis, 3)
+def _if_measured(millis: Millis | None) -> float | None:
+    return None if millis is None else round(millis, 3)
 
 
 def _rounded(millis: Millis | None) -> float | None:

@@ -7,6 +7,7 @@ from typing import Any, Final, get_type_hints
 
 import msgspec
 
+from raft_engine.common import replies
 from raft_engine.management.context import Context
 from raft_engine.management.convert import action_reply, expectation_of, metrics_of
 from raft_engine.management.events import EventLog
@@ -17,7 +18,7 @@ from raft_engine.management.protocol.problems import malformed
 from raft_engine.management.protocol.request_response import DEFAULT_WAIT_S, JSON_BODY_BYTES_MAX, Fields, Reply, json_reply
 from raft_engine.types.outcomes import Expectation, TriggerOutcome
 
-ACTED: Final[dict[int, type[msgspec.Struct] | str]] = {200: schema.ActionReply, 202: schema.ActionReply}
+ACTED: Final[dict[int, type[msgspec.Struct] | str]] = {200: replies.ActionReply, 202: replies.ActionReply}
 """The replies of an action, by status."""
 LEADER_ONLY: Final = ("not_leader", "no_leader", "precondition_failed", "raft_stopped", "shutting_down")
 """The codes of the problems of an action that only the leader takes."""

@@ -42,6 +42,7 @@ from raftctl.checks.recovery_advice import (
 from raftctl.checks.space_rules import fits_only_without_old_data
 from raftctl.cluster import pods
 from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index_of
+from raftctl.cluster.node_hints import advice_of
 from raftctl.cluster.observation import NO_NODE, Absence, NodeReport, Observation
 from raftctl.cluster.sites import site_among, site_of
 from raftctl.cluster.states import Flow, Role
@@ -337,7 +338,7 @@ def _for_tls_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
         if needs_renewal:
             return renewing_of_node(facts, node, certificate)
     address = facts.now.membership.nodes[node].raft
-    fix = why.advice or Advice("to see the certificate that it presents", Command("cert show", address))
+    fix = advice_of(why) or Advice("to see the certificate that it presents", Command("cert show", address))
     if why.reason == "wrong_name" and (check_dns := to_check_dns(address, node)):  # another node may have answered
         return Advice(check_dns, fix.under("if it does"))
     return fix

@@ -100,4 +100,4 @@ class ProgressSampler:
         waiting_ms = waits.waiting_ms(leader.positions, begun_ms)
         waits.sample(leader.positions, index_of(leader.last_log), time.monotonic() * 1000)
         stalled = stalled_members(waiting_ms, STALL_TIMEOUT_MS, leader.node_id, serves=not leader.out_of_service)
-        return observed.with_leader(waiting_ms=waiting_ms, stalled_members=stalled)
+        return observed.with_leader(waiting_ms={node: round(ms) for node, ms in waiting_ms.items()}, stalled_members=stalled)

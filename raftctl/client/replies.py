@@ -15,6 +15,7 @@ from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.http_types import Reply
 from raftctl.cluster import models
 from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.node_hints import advice_of
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
@@ -188,7 +189,7 @@ def failure(reply: Reply, where: str) -> CtlError:
         message = f"{where} answered with status {reply.status} and no explanation"
         return CtlError("not_an_endpoint", message, hint=hint, status=reply.status)
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
-    advice = _HINTS_FOR_RAFTCTL.get(problem.code) or problem.advice
+    advice = _HINTS_FOR_RAFTCTL.get(problem.code) or advice_of(problem)
     if problem.duplicate:  # the node advises a new Idempotency-Key, which each run of a command has anyway
         advice = "read the key again before you retry"
     if problem.code == "tls_required" and where.startswith("http://"):

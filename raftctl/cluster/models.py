@@ -1,112 +1,101 @@
-"""The replies of the management endpoint, with the fields that raftctl uses.
+"""The replies of the management endpoint as raftctl sees them. raftctl imports all of them from here.
 
-Missing fields get a default. Unknown fields stay in the raw document, which `-o json` shows. The
-types of the engine are not imported, because the two programs may have different versions.
+Most structs are those that the endpoint encodes (`raft_engine/common/replies.py` and `status_reply.py`). This module adds
+raftctl's conclusions and words, and the few replies that raftctl reads in a form of its own. Missing fields get a default.
+Unknown fields stay in the raw document, which `-o json` shows.
 Source: docs/http-api.md.
 """
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgspec
 
+from raft_engine.common import status_reply
 from raft_engine.common.entry_waits import own_position
 from raft_engine.common.key_groups import KeyGroup
-from raft_engine.common.run_record import RunSummary
-from raft_engine.common.settings.deployment import Deployment
-from raft_engine.common.settings.token_lines import TokenLine, client_of
-from raftctl.cluster.node_hints import Hinted, split_fatal
+from raft_engine.common.replies import (
+    ActionReply,
+    AuditLines,
+    BackupReply,
+    BarrierReply,
+    Client,
+    CopySource,
+    Deletion,
+    DigestReply,
+    LogCheck,
+    NewClusterReply,
+    NodeSettings,
+    PrepareDigestReply,
+    ProblemLeader,
+    RestoreReply,
+    Retired,
+    RetiredList,
+    Space,
+    WipeReply,
+)
+from raft_engine.common.status_reply import (
+    BEFORE_LOG,
+    Address,
+    Certificate,
+    EarlyCopyStatus,
+    FullDisk,
+    Hinted,
+    KeyValueCounts,
+    LogId,
+    Membership,
+    Recovery,
+    Reserve,
+    Restoring,
+    RuntimeConfig,
+    SetAside,
+    Tls,
+    TlsFailure,
+)
+from raftctl.advice import Advice
+from raftctl.cluster.node_hints import advice_of, split_fatal
 from raftctl.cluster.states import Flow, State
 from raftctl.cluster.wording import replication_state
 
-
-class LogId(msgspec.Struct, frozen=True, order=True):
-    """Identifies a log entry: term, leader that proposed it, index. Ordered by term, then index."""
-
-    term: int
-    node_id: int
-    index: int
-
-    def __str__(self) -> str:
-        return f"entry {self.index}"
-
-    @property
-    def as_argument(self) -> str:
-        """The log id in the form that `raft-engine` reads and that JSON shows."""
-        return f"T{self.term}-N{self.node_id}.{self.index}"
-
-
-BEFORE_LOG: Final = LogId(0, 0, 0)
-
-
-class Address(msgspec.Struct, frozen=True):
-    raft: str = ""
-    management: str = ""
-
-
-class Membership(msgspec.Struct, frozen=True, kw_only=True):
-    """The members of a cluster.
-
-    Attributes:
-        configs: One voter set, or two during a membership change.
-        incarnations: The incarnation of each member. There are two, the old one first, while a member is replaced
-            by a new incarnation.
-    """
-
-    configs: tuple[tuple[int, ...], ...] = ()
-    learners: tuple[int, ...] = ()
-    nodes: dict[int, Address] = {}
-    log_id: LogId | None = None
-    committed: bool = True
-    incarnations: dict[int, tuple[str, ...]] = {}
-
-    @property
-    def voters(self) -> tuple[int, ...]:
-        return tuple(sorted({node_id for config in self.configs for node_id in config}))
-
-    @property
-    def members(self) -> list[int]:
-        """Voters and learners, in order."""
-        return sorted({*self.voters, *self.learners})
-
-    def differs_from(self, other: Membership) -> bool:
-        """Return whether the members or their roles differ. etcd has no log id that would tell."""
-        return (self.configs, self.incarnations) != (other.configs, other.incarnations)
-
-    @property
-    def order(self) -> LogId:
-        """The sort key that finds the newest membership of a cluster.
-
-        An index alone would prefer a change that a deposed leader never committed.
-        """
-        return self.log_id or BEFORE_LOG
+__all__ = [
+    "BEFORE_LOG",
+    "ActionReply",
+    "Address",
+    "AuditLines",
+    "BackupReply",
+    "BarrierReply",
+    "Certificate",
+    "Client",
+    "CopySource",
+    "Deletion",
+    "DigestReply",
+    "EarlyCopyStatus",
+    "FullDisk",
+    "KeyValueCounts",
+    "LogCheck",
+    "LogId",
+    "Membership",
+    "NewClusterReply",
+    "NodeSettings",
+    "PrepareDigestReply",
+    "ProblemLeader",
+    "Recovery",
+    "Reserve",
+    "RestoreReply",
+    "Restoring",
+    "Retired",
+    "RetiredList",
+    "RuntimeConfig",
+    "SetAside",
+    "Space",
+    "Tls",
+    "TlsFailure",
+    "WipeReply",
+]
+"""The shared structs. The classes below are public too."""
 
 
-class Recovery(msgspec.Struct, frozen=True):
-    """The state of a wiped node that has yet to receive the entries up to `until`."""
-
-    until: LogId | None = None
-    reason: str = ""
-
-
-class Replication(msgspec.Struct, frozen=True, kw_only=True):
-    """The replication to one node, as the leader reports it.
-
-    `matching` is the last entry that the node is known to hold. `revert_armed` says that the node has the
-    permission to rejoin once with less data.
-    """
-
-    matching: LogId | None = None
-    lag: int = 0
-    state: str = ""
-    last_ack_ms_ago: float | None = None
-    revert_armed: bool = False
-    revert_armed_ms_left: float | None = None
-    snapshot_sent_bytes: int = 0
-    snapshot_size_bytes: int = 0
-    round_trip_ms: float | None = None
-    round_trip_min_ms: float | None = None
+class Replication(status_reply.Replication, frozen=True, omit_defaults=False):
+    """The replication to one node, with the words for it. `matching` is the last entry that the node is known to hold."""
 
     @property
     def is_measured(self) -> bool:
@@ -126,30 +115,10 @@ class Replication(msgspec.Struct, frozen=True, kw_only=True):
         return self.behind if self.state == Flow.REPLICATE else replication_state(self.state)
 
 
-class Restoring(msgspec.Struct, frozen=True, kw_only=True):
-    """A snapshot of the leader that a node is installing."""
-
-    snapshot: LogId | None = None
-    restored_bytes: int = 0
-    size_bytes: int = 0
-
-
-class Alarm(Hinted, frozen=True):
-    code: str = ""
-    detail: str = ""
-    node: int | None = None
-
-
-class RuntimeConfig(msgspec.Struct, frozen=True):
-    enable_tick: bool = True
-    enable_heartbeat: bool = True
-    enable_elect: bool = True
-    enable_pre_vote: bool = True
-
+class Alarm(status_reply.Alarm, frozen=True):
     @property
-    def switched_off(self) -> list[str]:
-        """The names of the switches that are off, without `enable_`."""
-        return [name for name in ("tick", "heartbeat", "elect", "pre_vote") if not getattr(self, f"enable_{name}")]
+    def advice(self) -> Advice:
+        return advice_of(self)
 
 
 class EngineRun(msgspec.Struct, frozen=True):
@@ -158,79 +127,6 @@ class EngineRun(msgspec.Struct, frozen=True):
     incarnation: str
     boot_count: int
     engine_starts: int
-
-
-class FullDisk(msgspec.Struct, frozen=True):
-    """What a purge would free on a node that a full disk has stopped (None until measured), and the free space it needs."""
-
-    purgeable_bytes: int | None = None
-    needed_bytes: int = 0
-
-
-class KeyValueCounts(msgspec.Struct, frozen=True):
-    keys: int = 0
-    bytes: int = 0
-    file_bytes: int = 0
-
-
-class Reserve(msgspec.Struct, frozen=True):
-    """The disk space that a node keeps back from clients' writes.
-
-    Attributes:
-        available_bytes: The free space of the disk, and the unused space in the node's own files.
-        refuses_writes: The node leads, and the voters that have space form no quorum.
-        keeps_log: The node would give up log entries, but its automatic snapshots or purges are switched off.
-    """
-
-    reserve_bytes: int = 0
-    available_bytes: int = 0
-    has_space: bool = True
-    refuses_writes: bool = False
-    keeps_log: bool = False
-
-
-class Certificate(msgspec.Struct, frozen=True):
-    """A certificate as a node reports it. Times are in RFC 3339."""
-
-    names: tuple[str, ...] = ()
-    subject: str = ""
-    issuer: str = ""
-    not_before: str = ""
-    not_after: str = ""
-
-
-class TlsFailure(Hinted, frozen=True):
-    """Why a node cannot connect to another node."""
-
-    reason: str = ""
-    detail: str = ""
-
-
-class Tls(msgspec.Struct, frozen=True):
-    """The TLS state of a node.
-
-    `intermediates` and `authority` vouch for `certificate`.
-
-    Attributes:
-        peers: The certificates that other nodes presented.
-        links: Whether the connection to each other node uses TLS.
-        failures: The nodes to which no connection is possible, with the reason.
-    """
-
-    mode: str = ""
-    domain: str = ""
-    certificate: Certificate = Certificate()
-    authorities: tuple[Certificate, ...] = ()
-    intermediates: tuple[Certificate, ...] = ()
-    authority: Certificate | None = None
-    peers: dict[int, Certificate] = {}
-    links: dict[int, bool] = {}
-    failures: dict[int, TlsFailure] = {}
-
-    @property
-    def own_authorities(self) -> list[Certificate]:
-        """The CAs that `raftctl cert ca` made, which carry the cluster's domain as their name."""
-        return [one for one in self.authorities if one.names == (self.domain,)]
 
 
 class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -250,97 +146,13 @@ class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
     downgrade_to: str | None = None
 
 
-class EarlyCopyStatus(msgspec.Struct, frozen=True):
-    """The copy of the leader's database that a node fetches before its wipe. `state` is `fetching`, `ready` or `failed`."""
+class NodeStatus(status_reply.Status, frozen=True, kw_only=True, omit_defaults=False):
+    """What a node or a member of etcd reports of itself, and what follows from that."""
 
-    index: int
-    state: str
-    stored_bytes: int = 0
-    size_bytes: int = 0
-    error: str = ""
-    file_hash: str = ""
-
-
-class CopySource(msgspec.Struct, frozen=True):
-    """Whether the leader keeps the file of an early copy. `file_hash` is empty until it has verified that file."""
-
-    kept: bool
-    file_hash: str = ""
-
-
-class SetAside(msgspec.Struct, frozen=True):
-    """The attributes of a replicated class whose changes are discarded during a deploy."""
-
-    attributes: tuple[str, ...] = ()
-    prepared: bool = False
-    """Whether `prepare_deploy` is a cause."""
-    detail: str = ""
-    hint: str = ""
-
-
-class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node reports of itself. `replication` is None on a node that does not lead.
-
-    Attributes:
-        excluded: The code of the alarm that excludes the node from every quorum.
-        out_of_service: Why the node refuses reads and writes. Such a node still votes.
-        waiting_ms: On the leader, how long it has been waiting for each member to store an entry.
-        continues: After a recovery, the last surviving log entry of each old cluster, by that cluster's id.
-        snapshot_is_point: The newest snapshot is a checkpoint, which refers to the database and has no copy of the data.
-        stalled_recently: The node has lately waited for its disk long enough for a leader to hand over.
-    """
-
-    cluster: str
-    node_id: int
-    cluster_id: str = ""
-    incarnation: str = ""
-    boot_count: int = 0
-    engine_starts: int = 0
-    version: str = ""
-    application: str = ""
-    set_aside: SetAside | None = None
-    advertised: Address = Address()
-    bootstrap_state: str = "started"
-    state: str = ""
-    recovering: Recovery | None = None
-    term: int = 0
-    leader: int | None = None
-    last_log: LogId | None = None
-    committed: LogId | None = None
-    applied: LogId | None = None
-    snapshot: LogId | None = None
-    purged: LogId | None = None
-    membership: Membership = Membership()
-    building_snapshot: bool = False
-    restoring: Restoring | None = None
-    last_quorum_acked_ms_ago: float | None = None
-    runtime_config: RuntimeConfig = RuntimeConfig()
     alarms: tuple[Alarm, ...] = ()
-    excluded: str | None = None
-    out_of_service: str | None = None
-    full_disk: FullDisk | None = None
-    over_quota: bool = False
-    fatal: str | None = None
-    fatal_code: str | None = None
-    free_bytes: int | None = None
-    early_copy: EarlyCopyStatus | None = None
-    reading: bool = False
-    log_bytes: int | None = None
-    kv: KeyValueCounts | None = None
-    reserve: Reserve | None = None
-    snapshot_is_point: bool = False
-    deployment: Deployment | None = None
-    tls: Tls | None = None
-    election_timeout_max_ms: float | None = None
     replication: dict[int, Replication] | None = None
-    waiting_ms: dict[int, float] = {}
     stalled_members: tuple[int, ...] = ()
-    sync_ms: float | None = None
-    leader_priority: int = 0
-    stalled_recently: bool = False
     etcd: EtcdStatus | None = None
-    continues: dict[str, LogId | None] = {}
-    run: RunSummary | None = None
 
     @property
     def data_bytes(self) -> int | None:
@@ -471,32 +283,6 @@ def index_of(log_id: LogId | None) -> int:
     return 0 if log_id is None else log_id.index
 
 
-class ActionReply(msgspec.Struct, frozen=True, kw_only=True):
-    """What a change did, as the node reports it."""
-
-    action: str
-    node: int
-    requested: dict[str, object] = {}
-    effective: dict[str, object] = {}
-    changed: bool = False
-    observed: bool = False
-    detail: str = ""
-    leader: int | None = None
-    term: int = 0
-
-
-class BarrierReply(msgspec.Struct, frozen=True):
-    log_id: LogId
-    acked_by: tuple[int, ...] = ()
-
-
-class BackupReply(msgspec.Struct, frozen=True):
-    """The reply to a request for a backup. `observed` is false while the node is still making the backup."""
-
-    id: str
-    observed: bool = False
-
-
 class BackupPart(msgspec.Struct, frozen=True):
     """A range of bytes of a backup. The size and the checksum describe the whole backup.
 
@@ -506,59 +292,6 @@ class BackupPart(msgspec.Struct, frozen=True):
     data: bytes
     size_bytes: int
     sha256: str | None
-
-
-class NewClusterReply(msgspec.Struct, frozen=True):
-    """The reply to an uploaded part of a backup. `cluster_id` is None while the node waits for further parts."""
-
-    received_bytes: int = 0
-    cluster_id: str | None = None
-
-
-class Client(msgspec.Struct, frozen=True):
-    """A line of a tokens file, without its hash. `certificate` is a certificate's DNS name, or None for a bearer token.
-
-    `role` and `name` are the first two words of the line. For a client that is limited to prefixes, see `line`.
-    """
-
-    role: str
-    name: str
-    certificate: str | None = None
-
-    @property
-    def line(self) -> TokenLine:
-        """The client with its real name, role and prefixes."""
-        return client_of(self.role, self.name)._replace(host=self.certificate or "")
-
-
-class NodeSettings(msgspec.Struct, frozen=True):
-    """The settings that a node uses, by their full names in node.toml, and the clients that it admits."""
-
-    settings: dict[str, object]
-    clients: tuple[Client, ...]
-
-
-class DigestReply(msgspec.Struct, frozen=True):
-    """The digest of a node. `program` is the version of the state machine, and is empty on etcd."""
-
-    index: int
-    digest: str
-    algorithm: str = "sha256"
-    program: str = ""
-    parts: dict[str, str] = {}
-    by_file_hash: bool = False
-    """Whether the node has taken the digest from the leader, after both have found the same hash of their whole files."""
-    quick_hash: str = ""
-    """A cheaper hash of the same data, if the node was prepared for a quick comparison."""
-
-    def is_comparable(self, other: DigestReply) -> bool:
-        """Return whether different digests would mean different data, and not merely different programs."""
-        is_either_unknown = not self.program or not other.program
-        return is_either_unknown or self.program == other.program
-
-
-class PrepareDigestReply(msgspec.Struct, frozen=True):
-    prepared: bool
 
 
 class PeerError(msgspec.Struct, frozen=True):
@@ -577,52 +310,6 @@ class Peers(msgspec.Struct, frozen=True):
     @property
     def unreached(self) -> set[int]:
         return {node for node, one in self.members.items() if one.error and one.error.code in {"unreachable", "timed_out"}}
-
-
-class LogCheck(msgspec.Struct, frozen=True):
-    """What is wrong with the log on a node's disk. The list is empty if the log is intact."""
-
-    problems: list[str]
-
-
-class WipeReply(msgspec.Struct, frozen=True):
-    retired_to: str
-
-
-class RestoreReply(msgspec.Struct, frozen=True):
-    """The reply to the undo of a wipe. It says where the node keeps the data that the undo replaced."""
-
-    set_aside_to: str
-
-
-class Space(msgspec.Struct, frozen=True):
-    """What takes the space on a node's disk. `other_bytes` is None if it is unknown."""
-
-    log_bytes: int = 0
-    state_bytes: int = 0
-    snapshot_bytes: int = 0
-    retired_bytes: int = 0
-    other_bytes: int | None = None
-
-
-class Retired(msgspec.Struct, frozen=True):
-    """A directory with retired data. `kept` says why the directory must not be removed, and is None if it may be removed."""
-
-    name: str
-    size_bytes: int = 0
-    reason: str = ""
-    kept: str | None = None
-
-
-class RetiredList(msgspec.Struct, frozen=True):
-    items: tuple[Retired, ...]
-
-
-class AuditLines(msgspec.Struct, frozen=True):
-    """The last lines of a node's audit log, oldest first. `complete` is true if the log has no older lines."""
-
-    items: tuple[dict[str, object], ...]
-    complete: bool = True
 
 
 class WriteReply(msgspec.Struct, frozen=True):
@@ -690,19 +377,6 @@ class KeyPage(msgspec.Struct, frozen=True):
 
     def ttls(self) -> dict[bytes, ExpiringKey]:
         return {one.key: one for one in self.expiring or ()}
-
-
-class Deletion(msgspec.Struct, frozen=True, rename={"kept": "kept_base64", "next": "next_base64"}):
-    """The result of deleting a part of a prefix. `kept` has the keys that were too new, and `next` is as in `KeyPage`."""
-
-    deleted: int
-    kept: list[bytes]
-    next: bytes | None
-
-
-class ProblemLeader(msgspec.Struct, frozen=True):
-    id: int
-    management: str | None = None
 
 
 class Problem(Hinted, frozen=True, kw_only=True):

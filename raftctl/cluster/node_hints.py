@@ -11,30 +11,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
+from raft_engine.common.status_reply import Hinted
 from raftctl.advice import Advice, Command, EngineCommand, Step, Words
 from raftctl.command_table import COMMANDS, PREFERRED
 
 
-class HintStep(msgspec.Struct, frozen=True):
-    """A sentence, or an argument list with the words that introduce it."""
-
-    text: str = ""
-    command: Sequence[str] = ()
-
-
-class Hinted(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of a reply that has a hint."""
-
-    hint: str = ""
-    hint_steps: Sequence[HintStep] = ()
-
-    @property
-    def advice(self) -> Advice:
-        if not self.hint_steps:
-            return Advice(self.hint)
-        return Advice(*(_step(sent.text, sent.command) for sent in self.hint_steps))
+def advice_of(hinted: Hinted) -> Advice:
+    if not hinted.hint_steps:
+        return Advice(hinted.hint)
+    return Advice(*(_step(sent.text, sent.command) for sent in hinted.hint_steps))
 
 
 def split_fatal(fatal: str) -> tuple[str, str]:

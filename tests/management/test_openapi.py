@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 
+import msgspec
 import pytest
 
+from raft_engine.common.status_reply import Status
 from raft_engine.management.page import PAGE
 from raft_engine.management.protocol.problems import PROBLEMS
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
@@ -107,3 +109,12 @@ async def test_an_etag_is_declared_where_it_is_sent(client):
         reply = await client.request(method, path.format(key="k"))
         assert reply.status_code == 200
         assert ("ETag" in paths[path][method]["responses"]["200"]["headers"]) == ("etag" in reply.headers), path
+
+
+def test_a_status_with_only_defaults_has_exactly_the_required_fields():
+    """raftctl shares the struct, so its defaults must neither make a field optional nor keep it from being sent."""
+    sent = msgspec.to_builtins(Status(cluster="demo", node_id=1))
+    required = description()["components"]["schemas"]["Status"]["required"]
+    assert sent.keys() == set(required)
+    assert {"term", "leader", "alarms", "free_bytes"} <= sent.keys()
+    assert not {"replication", "stalled_members", "reading"} & sent.keys()

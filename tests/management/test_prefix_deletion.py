@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from raft_engine.common.replies import Deletion
 from raft_engine.kv.commands import ConditionFailed, encode_put
-from raft_engine.management.protocol.schema import DeletionReply
 from raft_engine.management.routes import kv
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
@@ -23,7 +23,7 @@ async def put(client, *keys):
 async def delete(client, query):
     reply = await client.delete(f"/v1/kv?{query}")
     assert reply.status_code == 200, reply.text
-    return msgspec.structs.astuple(msgspec.json.decode(reply.content, type=DeletionReply))
+    return msgspec.structs.astuple(msgspec.json.decode(reply.content, type=Deletion))
 
 
 def keys_of(node):

@@ -23,11 +23,11 @@ import httpx
 import msgspec
 import respx
 
+from raft_engine.common import replies, status_reply
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.key_groups import groups_of
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raft_engine.common.ttl_keys import expiring_revisions, record_of
-from raft_engine.management.protocol import schema
 from raftctl import __version__
 from raftctl.actions.recovery import survey
 from raftctl.client import parallel, transport
@@ -127,8 +127,8 @@ class FakeCluster:
 
     def _status(self, node: int) -> Json:
         """Return the status of a healthy follower, without the members, which `lead` adds."""
-        last = schema.LogIdBody(**log_id(100))
-        status = schema.Status(
+        last = status_reply.LogId(**log_id(100))
+        status = status_reply.Status(
             cluster="demo",
             cluster_id="c" * 32,
             node_id=node,
@@ -136,20 +136,20 @@ class FakeCluster:
             boot_count=1,
             engine_starts=1,
             version=__version__,
-            advertised=schema.AddressBody(**self.address(node)),
+            advertised=status_reply.Address(**self.address(node)),
             bootstrap_state="started",
             birth="started",
             state="follower",
             recovering=None,
             term=2,
-            vote=schema.VoteBody(term=2, node_id=1, committed=True),
+            vote=status_reply.Vote(term=2, node_id=1, committed=True),
             leader=1,
             last_log=last,
             committed=last,
             applied=last,
-            snapshot=schema.LogIdBody(**log_id(50)),
+            snapshot=status_reply.LogId(**log_id(50)),
             purged=None,
-            membership=schema.MembershipBody(
+            membership=status_reply.Membership(
                 configs=[], learners=[], nodes={}, log_id=None, committed=True, incarnations={}
             ),
             building_snapshot=False,
@@ -157,14 +157,14 @@ class FakeCluster:
             transfer_to=None,
             last_quorum_acked_ms_ago=None,
             election_timeout_max_ms=300.0,
-            runtime_config=schema.RuntimeConfigBody(True, True, True, True),
+            runtime_config=status_reply.RuntimeConfig(True, True, True, True),
             alarms=[],
             fatal=None,
             fatal_code=None,
             free_bytes=10**11,
-            kv=schema.KeyValueCounts(keys=0, bytes=0),
+            kv=status_reply.KeyValueCounts(keys=0, bytes=0),
         )
-        return msgspec.to_builtins(status)
+        return json.loads(msgspec.json.encode(status))
 
     @staticmethod
     def address(node: int) -> Json:
@@ -514,7 +514,7 @@ class FakeCluster:
         kept = [key for key, revision in revisions.items() if revision > int(query["upto_revision"])]
         for key in revisions.keys() - kept:
             del self.keys[key]
-        reply = schema.DeletionReply(len(revisions) - len(kept), kept, None)
+        reply = replies.Deletion(len(revisions) - len(kept), kept, None)
         return httpx.Response(200, json=msgspec.to_builtins(reply))
 
     def _write_all(self, operations: list[Json]) -> httpx.Response:

@@ -6,7 +6,7 @@ import httpx
 import msgspec
 import pytest
 
-from raft_engine.management.protocol import schema
+from raft_engine.common import status_reply
 from tests.raftctl.fake_cluster import FakeCluster, Json, url
 
 
@@ -19,5 +19,5 @@ def test_the_status_has_exactly_the_fields_of_the_schema(node: int):
     cluster = FakeCluster()
     cluster.add_learner(4)
     sent = status_of(cluster, node)
-    decoded = msgspec.json.decode(msgspec.json.encode(sent), type=schema.Status)
+    decoded = msgspec.json.decode(msgspec.json.encode(sent), type=status_reply.Status)
     assert msgspec.json.decode(msgspec.json.encode(decoded)) == sent

@@ -15,7 +15,7 @@ from raft_engine.commands.program import make_parser
 from raftctl import advice
 from raftctl.advice import Command, EngineCommand
 from raftctl.cli.app import whole_tree
-from raftctl.cluster.node_hints import Hinted
+from raftctl.cluster.models import Alarm
 from raftctl.command_table import COMMANDS, PREFERRED
 from raftctl.commands.invocation import Invocation
 from raftctl.errors import CtlError
@@ -152,7 +152,7 @@ def test_hints_help_and_guides_use_one_spelling_of_each_trigger():
 @pytest.mark.parametrize(("other", "preferred"), PREFERRED.items())
 def test_the_other_spelling_works_and_is_replaced_in_the_hint_of_an_older_node(other, preferred):
     assert COMMANDS[other].function == COMMANDS[preferred].function
-    assert Hinted(hint=f"raftctl {other}").advice.commands == [Command(preferred)]
+    assert Alarm(hint=f"raftctl {other}").advice.commands == [Command(preferred)]
 
 
 def engine_options(name):
@@ -176,7 +176,7 @@ def test_no_text_of_raftctl_contains_a_command():
 
 def test_every_command_in_a_text_of_the_engine_or_the_help_exists(why_not):
     every = [*texts("raft_engine"), *(one for one in texts("raftctl") if one[0] != "raftctl/cli/reference.py")]
-    commands = [(name, one) for name, text in every for one in Hinted(hint=text.replace("`", "; ")).advice.commands]
+    commands = [(name, one) for name, text in every for one in Alarm(hint=text.replace("`", "; ")).advice.commands]
     assert len(commands) > 40
     wrong = [f"{name}: {one}: {why}" for name, one in commands if (why := why_not(one))]
     assert [] == [one for one in wrong if "No such" in one]

@@ -10,13 +10,14 @@ Source: RFC 9457.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from typing import Final, NamedTuple
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from raft_engine.common import replies, status_reply
 from raft_engine.common.net.problem_type import PROBLEM_TYPE_PREFIX
 from raft_engine.errors import (
     ConfigError,
@@ -34,7 +35,7 @@ from raft_engine.management.protocol import schema
 from raft_engine.runtime.fatal_error import FAILURE_HINT
 from raft_engine.storage.recovery_hints import for_node
 from raft_engine.transport.credentials import NodeTls
-from raft_engine.types.hints import Hint, run, steps_of
+from raft_engine.types.hints import Hint, HintStep, run, steps_of
 from raft_engine.types.ids import NOBODY, NodeId
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode
@@ -271,14 +272,14 @@ def _fatal_problem(error: Fatal) -> ProblemError:
     return ProblemError("fatal", str(error), hint=FAILURE_HINT)
 
 
-def leader_body(metrics: RaftMetrics, leader: NodeId | None, tls: NodeTls | None) -> schema.LeaderBody | None:
+def leader_body(metrics: RaftMetrics, leader: NodeId | None, tls: NodeTls | None) -> replies.ProblemLeader | None:
     """Return the leader, with its management address if the membership has one."""
     if leader is None or leader == NOBODY:
         return None
     address = metrics.membership.membership.nodes.get(leader)
     if address is not None and tls is not None:
         address = tls.secured(address)
-    return schema.LeaderBody(leader, address.management if address else None)
+    return replies.ProblemLeader(leader, address.management if address else None)
 
 
 def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTls | None = None) -> schema.Problem:
@@ -318,11 +319,15 @@ def _basic_body(problem: ProblemError, detail: str, hint: str) -> schema.Problem
         detail=detail,
         code=problem.code,
         hint=str(hint) or None,
-        hint_steps=steps_of(hint),
+        hint_steps=step_bodies(steps_of(hint)),
     )
 
 
-def _usual_hint(problem: ProblemError, leader: schema.LeaderBody | None) -> str:
+def step_bodies(steps: Iterable[HintStep]) -> tuple[status_reply.HintStep, ...]:
+    return tuple(status_reply.HintStep(step.text, step.command) for step in steps)
+
+
+def _usual_hint(problem: ProblemError, leader: replies.ProblemLeader | None) -> str:
     """Return the hint for an error that has no hint of its own."""
     if problem.code != RefusalCode.NOT_LEADER or leader is None or not leader.management:
         return PROBLEMS[problem.code].hint

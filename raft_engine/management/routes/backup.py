@@ -14,6 +14,7 @@ from typing import Final
 
 from raft_engine.api.backup import Backup
 from raft_engine.api.backup_stream import BackupStream, PartGoneError
+from raft_engine.common import replies
 from raft_engine.common.system.pacer import is_reading
 from raft_engine.lifecycle.uploaded_backup import Part
 from raft_engine.management.convert import log_id_body
@@ -59,7 +60,7 @@ def _is_first_or_last(body: schema.NewClusterRequest) -> bool:
     Role.ADMIN,
     "Upload part of a backup (at most 700 KiB) to an empty node. The last part starts a new cluster.",
     is_logged=_is_first_or_last,
-    replies={200: schema.NewClusterReply},
+    replies={200: replies.NewClusterReply},
     codes=("already_initialized", "precondition_failed", "would_lose", "storage_failed", "start_failed"),
 )
 async def new_cluster(call: Call, body: schema.NewClusterRequest) -> Reply:
@@ -68,7 +69,7 @@ async def new_cluster(call: Call, body: schema.NewClusterRequest) -> Reply:
     async with call.context.lifecycle_lock:
         call.context.check_expectation(body.expect)
         received = await call.context.node.take_backup(Part(body.checksum, body.size_bytes, body.offset, body.data))
-    return json_reply(schema.NewClusterReply(received.received_bytes, received.cluster_id or None))
+    return json_reply(replies.NewClusterReply(received.received_bytes, received.cluster_id or None))
 
 
 @routes.add(
@@ -76,7 +77,7 @@ async def new_cluster(call: Call, body: schema.NewClusterRequest) -> Reply:
     Role.OPERATE,
     "Create a backup of all acknowledged writes, and return its download id. Status 202 means the backup is unfinished.",
     query=("wait", "forward"),
-    replies={200: schema.BackupReply, 202: schema.BackupReply},
+    replies={200: replies.BackupReply, 202: replies.BackupReply},
     codes=_BEGIN_CODES,
 )
 async def begin(call: Call, body: schema.BackupRequest) -> Reply:
@@ -88,7 +89,7 @@ async def begin(call: Call, body: schema.BackupRequest) -> Reply:
     Role.OPERATE,
     "Begin a streamed backup, which must be downloaded in order. The size and checksum are sent near the end of the download.",
     query=("wait", "forward"),
-    replies={200: schema.BackupReply, 202: schema.BackupReply},
+    replies={200: replies.BackupReply, 202: replies.BackupReply},
     codes=_BEGIN_CODES,
 )
 async def begin_stream(call: Call, body: schema.BackupRequest) -> Reply:
@@ -105,9 +106,9 @@ async def _begin(call: Call, body: schema.BackupRequest, *, as_stream: bool) -> 
         kept = await _begin_whole(call, body)
     backup = await kept.ready(call.wait_s)
     if backup is None:
-        return json_reply(schema.BackupReply(id=kept.id, observed=False), 202)
+        return json_reply(replies.BackupReply(id=kept.id, observed=False), 202)
     about = backup.description
-    reply = schema.BackupReply(
+    reply = replies.BackupReply(
         id=kept.id,
         observed=True,
         size_bytes=None if as_stream else backup.size_bytes,

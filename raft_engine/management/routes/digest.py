@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from msgspec import UNSET
-
+from raft_engine.common import replies
 from raft_engine.common.system.pacer import is_reading
 from raft_engine.common.system.threads import in_thread
 from raft_engine.kv.digests import MARK_DATA, MARKS_MAX, Digest
@@ -37,7 +36,7 @@ routes: Final = Routes()
     Role.OPERATE,
     "Append an empty entry and wait until enough voters have stored it. Voters in `exclude` do not count. Leader only.",
     query=("wait", "forward"),
-    replies={200: schema.BarrierReply},
+    replies={200: replies.BarrierReply},
     codes=(
         "no_quorum",
         "quorum_impossible",
@@ -61,7 +60,7 @@ async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
     Role.READ,
     "Return the SHA-256 of the current state. With `at`, use the state at that barrier instead.",
     query=("at", "resume", "wait"),
-    replies={200: schema.DigestReply},
+    replies={200: replies.DigestReply},
     codes=("digest_not_available", "timed_out"),
 )
 async def digest(call: Call) -> Reply:
@@ -95,14 +94,14 @@ async def digest(call: Call) -> Reply:
         # The scrub, the periodic check of all data, compares the digests of the nodes at each mark. An idle cluster
         # gets no mark, so let this digest count as one.
         store.report_as_mark(state_digest)
-    reply = schema.DigestReply(
+    reply = replies.DigestReply(
         state_digest.log_id.index,
         value.result(),
         program=context.node.program,
-        parts=state_digest.parts or UNSET,
-        by_file_hash=state_digest.is_by_file_hash or UNSET,
-        quick_hash=state_digest.quick_hash or UNSET,
-        by_quick_hash=state_digest.is_by_quick_hash or UNSET,
+        parts=state_digest.parts,
+        by_file_hash=state_digest.is_by_file_hash,
+        quick_hash=state_digest.quick_hash,
+        by_quick_hash=state_digest.is_by_quick_hash,
     )
     return json_reply(reply)
 
@@ -144,7 +143,7 @@ async def _digest_of_mark(call: Call, store: KeyValueStore) -> Digest:
     "POST /v1/digest/prepare",
     Role.OPERATE,
     "Announce that the next barrier with `digest` begins a rebuild. This is optional, and saves the node work.",
-    replies={200: schema.PrepareDigestReply},
+    replies={200: replies.PrepareDigestReply},
     codes=("precondition_failed", "raft_stopped"),
 )
 async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply:
@@ -152,11 +151,11 @@ async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply
     call.context.check_expectation(body.expect)
     store = call.context.node.store
     if not isinstance(store, DiskStore):
-        return json_reply(schema.PrepareDigestReply(prepared=False))
+        return json_reply(replies.PrepareDigestReply(prepared=False))
     if body.side == "source" and body.keep_state:
         store.reserved_file.want_at_next_mark(for_early_copy=body.early_copy)
     store.source.hash_next_mark(_QUICK_HASHING[body.side] if body.quick else Hashing.SHA256)
-    return json_reply(schema.PrepareDigestReply(prepared=True))
+    return json_reply(replies.PrepareDigestReply(prepared=True))
 
 
 @routes.add(

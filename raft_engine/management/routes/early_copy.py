@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common import replies, status_reply
 from raft_engine.common.system.threads import in_thread
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.management.convert import early_copy_body
@@ -21,7 +22,7 @@ routes: Final = Routes()
     Role.ADMIN,
     "Begin to copy the leader's database ahead of a wipe. The status shows the progress. The node deletes the copy unless "
     "you repeat the request every two minutes.",
-    replies={200: schema.EarlyCopyBody},
+    replies={200: status_reply.EarlyCopyStatus},
     codes=("precondition_failed", "raft_stopped"),
 )
 async def early_copy(call: Call, body: schema.EarlyCopyRequest) -> Reply:
@@ -35,7 +36,7 @@ async def early_copy(call: Call, body: schema.EarlyCopyRequest) -> Reply:
     "POST /v1/node/discard-early-copy",
     Role.ADMIN,
     "Stop copying the leader's database, and delete the copy.",
-    replies={200: schema.ActionReply},
+    replies={200: replies.ActionReply},
     codes=("precondition_failed",),
 )
 async def discard_early_copy(call: Call) -> Reply:
@@ -51,7 +52,7 @@ async def discard_early_copy(call: Call) -> Reply:
     "POST /v1/node/early-copy-source",
     Role.ADMIN,
     "Have the leader keep the file of an early copy, and the log entries after it, for another minute.",
-    replies={200: schema.CopySourceReply},
+    replies={200: replies.CopySource},
     codes=("precondition_failed", "raft_stopped"),
 )
 async def early_copy_source(call: Call, body: schema.EarlyCopyRequest) -> Reply:
@@ -59,14 +60,14 @@ async def early_copy_source(call: Call, body: schema.EarlyCopyRequest) -> Reply:
     call.context.check_expectation(body.expect)
     store = call.context.node.store
     file_hash = await in_thread(store.reserved_file.renew, body.index) if isinstance(store, DiskStore) else None
-    return json_reply(schema.CopySourceReply(kept=file_hash is not None, file_hash=file_hash or ""))
+    return json_reply(replies.CopySource(kept=file_hash is not None, file_hash=file_hash or ""))
 
 
 @routes.add(
     "POST /v1/node/drop-cache",
     Role.ADMIN,
     "Drop the node's database from the kernel's cache, so that the next digest reads the disk.",
-    replies={200: schema.ActionReply},
+    replies={200: replies.ActionReply},
     codes=("precondition_failed", "raft_stopped"),
 )
 async def drop_cache(call: Call) -> Reply:

@@ -26,6 +26,7 @@ import msgspec
 
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
+from raft_engine.common import replies
 from raft_engine.common.system.tasks import settle
 from raft_engine.common.system.threads import in_thread
 from raft_engine.kv.commands import (
@@ -655,7 +656,7 @@ def _keys_to_delete(query: dict[str, bytes]) -> _KeysToDelete:
 
 
 def _deletion_reply(batch: Deletion) -> Reply:
-    return json_reply(schema.DeletionReply(batch.deleted, batch.kept, batch.following))
+    return json_reply(replies.Deletion(batch.deleted, batch.kept, batch.following))
 
 
 def _reach_of_item(scope: Scope) -> list[bytes]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from raft_engine.common import replies
 from raft_engine.management.endpoint import Description
 from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.access import Role
@@ -95,7 +96,7 @@ KV_ENDPOINTS: Final = (
         role=Role.WRITE,
         summary="Delete one batch of keys with a prefix, except those below raftctl/. Repeat until `next_base64` is null.",
         query=DELETE_QUERY,
-        replies={200: schema.DeletionReply},
+        replies={200: replies.Deletion},
         codes=tuple(dict.fromkeys((*_WRITE_CODES, *_READ_CODES))),
     ),
     Description(

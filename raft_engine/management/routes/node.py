@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common import replies
 from raft_engine.common.texts.wording import KEPT_FOR_UNDO, KEPT_UNTIL_MEMBER
 from raft_engine.management.context import Context
 from raft_engine.management.convert import log_id_of, metrics_of
@@ -57,7 +58,7 @@ async def start_raft(call: Call) -> Reply:
     "POST /v1/node/wipe",
     Role.ADMIN,
     "Move the log, snapshots and state machine aside, keeping the vote. The engine must be stopped.",
-    replies={200: schema.WipeReply},
+    replies={200: replies.WipeReply},
     codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
 async def wipe(call: Call, body: schema.WipeRequest) -> Reply:
@@ -71,14 +72,14 @@ async def wipe(call: Call, body: schema.WipeRequest) -> Reply:
             raise malformed("recover_until.index is 0", "give the log id that POST /v1/barrier returned")
         for expected in (body.expect_engine_run, body.expect_life):  # `expect_life` is the field's older name
             _check_run(context, expected)
-        return json_reply(schema.WipeReply(await node.member.wipe(log_id_of(body.recover_until), body.reason)))
+        return json_reply(replies.WipeReply(await node.member.wipe(log_id_of(body.recover_until), body.reason)))
 
 
 @routes.add(
     "POST /v1/node/restore",
     Role.ADMIN,
     "Undo a wipe, unless the node has since acknowledged entries. The engine must be stopped.",
-    replies={200: schema.RestoreReply},
+    replies={200: replies.RestoreReply},
     codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
 async def restore(call: Call, body: schema.RestoreRequest) -> Reply:
@@ -87,14 +88,14 @@ async def restore(call: Call, body: schema.RestoreRequest) -> Reply:
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
         _check_stopped(context, "restored")
         context.check_expectation(body.expect)
-        return json_reply(schema.RestoreReply(await context.node.member.restore(body.retired)))
+        return json_reply(replies.RestoreReply(await context.node.member.restore(body.retired)))
 
 
 @routes.add(
     "POST /v1/node/retire",
     Role.ADMIN,
     "Move the node's outdated data and its vote aside. The node then starts empty, with a new incarnation.",
-    replies={200: schema.ActionReply},
+    replies={200: replies.ActionReply},
     codes=("is_leader", "confirmation_mismatch", "precondition_failed", "storage_failed"),
 )
 async def retire(call: Call, body: schema.RetireRequest) -> Reply:
@@ -118,41 +119,41 @@ async def retire(call: Call, body: schema.RetireRequest) -> Reply:
     "GET /v1/check-log",
     Role.OPERATE,
     "Read the whole log from disk, and list what is damaged.",
-    replies={200: schema.LogCheck},
+    replies={200: replies.LogCheck},
 )
 async def check_log(call: Call) -> Reply:
     async with call.context.lifecycle_lock:  # one check at a time, and no wipe during it
-        return json_reply(schema.LogCheck(await call.context.node.check_log()))
+        return json_reply(replies.LogCheck(await call.context.node.check_log()))
 
 
 @routes.add(
     "GET /v1/node/space",
     Role.MONITOR,
     "What takes the space on the node's disk, also while its engine is stopped.",
-    replies={200: schema.Space},
+    replies={200: replies.Space},
     codes=("storage_failed",),
 )
 async def measure_space(call: Call) -> Reply:
     usage = await call.context.node.disk_usage()
-    return json_reply(schema.Space(**usage._asdict()))
+    return json_reply(replies.Space(**usage._asdict()))
 
 
 @routes.add(
     "GET /v1/node/retired",
     Role.MONITOR,
     "The directories with retired data, oldest first.",
-    replies={200: schema.RetiredList},
+    replies={200: replies.RetiredList},
     codes=("storage_failed",),
 )
 async def list_retired(call: Call) -> Reply:
-    return json_reply(schema.RetiredList(await _retired(call.context)))
+    return json_reply(replies.RetiredList(tuple(await _retired(call.context))))
 
 
 @routes.add(
     "POST /v1/node/remove-retired",
     Role.ADMIN,
     "Delete retired data, unless it may hold the only copy of a write. Until the node has rejoined, you must pass `discard`.",
-    replies={200: schema.ActionReply},
+    replies={200: replies.ActionReply},
     codes=("confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
 async def remove_retired(call: Call, body: schema.RemoveRetiredRequest) -> Reply:
@@ -170,7 +171,7 @@ async def remove_retired(call: Call, body: schema.RemoveRetiredRequest) -> Reply
     return acted(call, "remove_retired", {"retired": body.retired}, outcome)
 
 
-async def _retired(context: Context, *, discard: bool = False) -> list[schema.RetiredBody]:
+async def _retired(context: Context, *, discard: bool = False) -> list[replies.Retired]:
     """Return the retired directories, each with the reason why it must be kept, if there is one.
 
     Until the node is a working member again, all of them are kept. `discard` overrides only this reason.
@@ -178,8 +179,8 @@ async def _retired(context: Context, *, discard: bool = False) -> list[schema.Re
     found = await context.node.retired()
     why_all_needed = _why_all_retired_are_needed(context)
     if discard:
-        return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept) for one in found]
-    return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept or why_all_needed) for one in found]
+        return [replies.Retired(one.name, one.size_bytes, one.reason, one.kept) for one in found]
+    return [replies.Retired(one.name, one.size_bytes, one.reason, one.kept or why_all_needed) for one in found]
 
 
 def _why_all_retired_are_needed(context: Context) -> str | None:
@@ -226,7 +227,7 @@ def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
     Role.ADMIN,
     "End the process.",
     query=("wait", "forward"),
-    replies={202: schema.ActionReply},
+    replies={202: replies.ActionReply},
     codes=("precondition_failed",),
 )
 async def shutdown(call: Call) -> Reply:

@@ -18,6 +18,7 @@ from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.problems import PROBLEM_JSON, PROBLEMS
 from raft_engine.management.protocol.request_response import Reply
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS, OCTETS
+from raft_engine.management.routes.reply_schemas import published, with_published_references
 from raft_engine.management.routes.table import ENDPOINTS
 
 _REF: Final = "#/components/schemas/{name}"
@@ -111,9 +112,9 @@ def description() -> dict[str, Any]:
     return {
         "openapi": "3.1.0",
         "info": {"title": "raft-engine management endpoint and key-value API", "version": "1"},
-        "paths": paths,
+        "paths": with_published_references(paths),
         "components": {
-            "schemas": components,
+            "schemas": with_published_references(published(components)),
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
             "headers": {
                 name: {"description": text, "schema": {"type": "string" if name == "X-Raft-Cluster" else "integer"}}

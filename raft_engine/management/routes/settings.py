@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common import replies
 from raft_engine.common.settings.token_lines import tag_of
 from raft_engine.management.endpoint import Call, Routes
 from raft_engine.management.prefix_rights import no_keys
-from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.conditions import read_preconditions
 from raft_engine.management.protocol.problems import ProblemError
@@ -25,19 +25,19 @@ routes: Final = Routes()
     "GET /v1/settings",
     Role.MONITOR,
     "The settings in use, defaults included, and the names and roles of the clients. Secrets and hashes are left out.",
-    replies={200: schema.Settings},
+    replies={200: replies.NodeSettings},
 )
 async def settings(call: Call) -> Reply:
     node = call.context.node
-    clients = [schema.ClientBody(*one.line.words, one.host or None) for one in node.security.tokens]
-    return json_reply(schema.Settings(node.node_id, dict(node.settings), clients))
+    clients = [replies.Client(*one.line.words, one.host or None) for one in node.security.tokens]
+    return json_reply(replies.NodeSettings(dict(node.settings), tuple(clients), node.node_id))
 
 
 @routes.add(
     "GET /v1/settings/compare",
     Role.ADMIN,
     "Return the settings if the header If-Match has the hash of the node's tokens (docs/internals/formats.md), otherwise 412.",
-    replies={200: schema.Settings},
+    replies={200: replies.NodeSettings},
     codes=("precondition_failed",),
     has_tag=True,
 )
@@ -53,7 +53,7 @@ async def compare_tokens(call: Call) -> Reply:
     "GET /v1/settings/may-write",
     Role.WRITE,
     "The settings in use. Dry runs call this route to check that the client may write, at least below some prefix.",
-    replies={200: schema.Settings},
+    replies={200: replies.NodeSettings},
     reach=no_keys,
 )
 async def may_write(call: Call) -> Reply:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common import replies, status_reply
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.endpoint import Call, Routes
 from raft_engine.management.protocol import schema
@@ -68,7 +69,7 @@ async def metrics_text(call: Call) -> Reply:
     "The status of this node. With `since` and `wait`, the node waits for a change, and replies 304 on timeout.",
     query=("since", "wait"),
     default_wait_s=0.0,
-    replies={200: schema.Status, 304: ""},
+    replies={200: status_reply.Status, 304: ""},
     has_tag=True,
 )
 async def status(call: Call) -> Reply:
@@ -138,12 +139,13 @@ async def events(call: Call) -> Reply:
     Role.OPERATE,
     "The last lines of the audit log, at most 10,000: elections, changes of members and operators' actions.",
     query=("limit",),
-    replies={200: schema.History},
+    replies={200: replies.AuditLines},
     codes=("storage_failed",),
 )
 async def history(call: Call) -> Reply:
     limit = parse_count(call.query.get("limit", b"100"), "limit", 1, HISTORY_LINES_MAX)
     try:
-        return json_reply(schema.History(*await call.context.node.audit.newest(limit)))
+        lines, is_complete = await call.context.node.audit.newest(limit)
+        return json_reply(replies.AuditLines(tuple(lines), is_complete))
     except OSError as error:
         raise ProblemError("storage_failed", f"the audit log cannot be read: {error.strerror}") from error

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Mapping
 from typing import Final
 
+from raft_engine.common.status_reply import HintStep
 from raftctl.advice import Command
 from raftctl.client.etcd.messages import Status
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import Alarm
-from raftctl.cluster.node_hints import HintStep
 
 ALARM_NAMES: Final[Mapping[int, str]] = {1: "nospace", 2: "corrupt"}
 """The name of each of etcd's alarm types."""

@@ -5,10 +5,11 @@ from __future__ import annotations
 import time
 from typing import Annotated, Any
 
+from raft_engine.common.status_reply import Hinted
 from raftctl.advice import see
 from raftctl.client.event_watch import KINDS, Event, Watch, sentence
 from raftctl.client.replies import converted
-from raftctl.cluster.node_hints import Hinted
+from raftctl.cluster.node_hints import advice_of
 from raftctl.cluster.observation import Observation
 from raftctl.commands.options import OnlyNodeOption, option
 from raftctl.config.durations import parse_duration
@@ -83,7 +84,7 @@ def _nodes_to_watch(observed: Observation, node: int | None) -> list[int]:
 
 def _turn_hint_into_advice(alarm: dict[str, Any], node: int) -> None:
     """Replace the hint in the fields of an alarm with advice, whose commands can get the options of the cluster."""
-    alarm["hint"] = converted(alarm, Hinted, f"node {node}").advice
+    alarm["hint"] = advice_of(converted(alarm, Hinted, f"node {node}"))
     alarm.pop("hint_steps", None)  # the output has the same commands in `hint_commands`
 
 

@@ -12,8 +12,7 @@ from raft_engine.common.settings.deployment import SHIPPED, Deployment, here, wo
 from raft_engine.storage.inspect.diagnosis import next_steps
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT, for_node, run_here
 from raftctl.advice import EngineCommand
-from raftctl.cluster.models import Address
-from raftctl.cluster.node_hints import Hinted
+from raftctl.cluster.models import Address, Alarm
 from raftctl.cluster.sites import Site
 from tests.raftctl.fake_cluster import REFUSED
 from tests.raftctl.reports import entry, report
@@ -48,7 +47,7 @@ def test_the_hint_of_a_service_reaches_raftctl_with_its_user(machine):
     with working_on(deployment.deployment_of(machine / "node.toml", None)):
         hint = for_node(for_node(REBUILD_NODE_HINT, 3), 3)
         assert shlex.join(run_here("", "raft-engine inspect", "d").command) == f"{ENGINE} inspect d"
-    assert str(Hinted(hint_steps=hint.steps).advice.commands[0]) == f"{ENGINE} serve --stopped --config /etc/raft/node.toml"
+    assert str(Alarm(hint_steps=hint.steps).advice.commands[0]) == f"{ENGINE} serve --stopped --config /etc/raft/node.toml"
 
 
 @pytest.mark.parametrize("kind", ["lost_vote", "lost_entries"])

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftctl.advice import URL, Advice, Command, EngineCommand, Labelled, see
-from raftctl.cluster.node_hints import Hinted
+from raftctl.cluster.models import Alarm
 from raftctl.command_table import COMMANDS
 from raftctl.config.settings import Flags, OutputFormat, Settings
 from raftctl.errors import CtlError
@@ -120,7 +120,7 @@ def test_a_command_is_never_broken(width):
     )
 )
 def test_no_hint_of_a_node_gives_a_command_that_a_shell_would_split_differently(hint):
-    for command in Hinted(hint=hint).advice.commands:
+    for command in Alarm(hint=hint).advice.commands:
         assert (shlex.split(str(command)), command.is_automatic) == (command.argv, False)
 
 
