@@ -98,6 +98,17 @@ def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_cluster, 
     cluster.raftctl("health", "--wait")
 
 
+def assert_named_and_refused(cluster, version):
+    """`status` and `doctor` name the nodes of an older release, and the other commands refuse them."""
+    named = f"node 1 runs {version}"
+    assert [node["status"]["version"] for node in cluster.raftctl("status", "-o", "json").data["nodes"]] == [version] * 3
+    assert named in cluster.raftctl("status").stderr
+    (finding,) = cluster.raftctl("doctor", "-o", "json", code=10).data["findings"]
+    assert (named in finding["evidence"], "upgrade.md#older-releases" in finding["fix"]) == (True, True)
+    for line in ("health", "snapshot", "kv put refused value", "kv get refused"):
+        assert f"runs {version}" in cluster.raftctl(*line.split(), code=5).stderr
+
+
 @pytest.mark.parametrize("version", [FIRST, *(pytest.param(version, marks=pytest.mark.full) for version in BETWEEN)])
 def test_an_older_cluster_is_stopped_and_started_with_all_its_data(make_cluster, tmp_path: Path, version):
     older, backup = source_of(RELEASED[version], tmp_path), str(tmp_path / "before.raftbackup")
@@ -114,6 +125,7 @@ def test_an_older_cluster_is_stopped_and_started_with_all_its_data(make_cluster,
     if version != FIRST:
         old_raftctl(cluster, older, "backup", "save", backup)
         cluster.raftctl("backup", "verify", backup)
+    assert_named_and_refused(cluster, version)
 
     for node in cluster:
         node.terminate()

@@ -12,6 +12,7 @@ import pytest
 import typer
 
 from raft_engine.commands.program import make_parser
+from raft_engine.common.status_reply import HintStep
 from raftctl import advice
 from raftctl.advice import Command, EngineCommand
 from raftctl.cli.app import whole_tree
@@ -51,6 +52,14 @@ def texts(package):
                 yield name, "".join(part.value if isinstance(part, ast.Constant) else UNKNOWN for part in node.values)
             elif isinstance(node, ast.Constant) and isinstance(node.value, str):
                 yield name, node.value
+
+
+def commands_in_text(text):
+    """Return the commands that a text mentions. Only words that look like arguments count as part of a command."""
+    name = "|".join(sorted(COMMANDS, key=len, reverse=True))
+    argument = r"(?:\d+(?:=\S*[^\s,;`])?|[A-Z]+(?:=[A-Z,]*[A-Z])?)(?![\w/-])"
+    command = rf"(?<![\w./-])raftctl (?:{name})(?![\w-])(?: {argument})*(?: --[a-z][a-z-]*(?: {argument})?)*"
+    return Alarm(hint_steps=[HintStep("", found.split()) for found in re.findall(command, text)]).advice.commands
 
 
 def value_of(node):
@@ -150,9 +159,9 @@ def test_hints_help_and_guides_use_one_spelling_of_each_trigger():
 
 
 @pytest.mark.parametrize(("other", "preferred"), PREFERRED.items())
-def test_the_other_spelling_works_and_is_replaced_in_the_hint_of_an_older_node(other, preferred):
+def test_the_other_spelling_works_and_is_replaced_in_the_hint_of_a_node(other, preferred):
     assert COMMANDS[other].function == COMMANDS[preferred].function
-    assert Alarm(hint=f"raftctl {other}").advice.commands == [Command(preferred)]
+    assert commands_in_text(f"raftctl {other}") == [Command(preferred)]
 
 
 def engine_options(name):
@@ -176,7 +185,7 @@ def test_no_text_of_raftctl_contains_a_command():
 
 def test_every_command_in_a_text_of_the_engine_or_the_help_exists(why_not):
     every = [*texts("raft_engine"), *(one for one in texts("raftctl") if one[0] != "raftctl/cli/reference.py")]
-    commands = [(name, one) for name, text in every for one in Alarm(hint=text.replace("`", "; ")).advice.commands]
+    commands = [(name, one) for name, text in every for one in commands_in_text(text)]
     assert len(commands) > 40
     wrong = [f"{name}: {one}: {why}" for name, one in commands if (why := why_not(one))]
     assert [] == [one for one in wrong if "No such" in one]
