@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
-from raft_engine.common.system.atomic_file import atomic_file
+from raft_engine.common.system.atomic_file import NotDurableError, atomic_file
 from raftctl import signals
 from raftctl.advice import Hint
 from raftctl.config.locking import inherit, write_synced
@@ -100,16 +100,27 @@ def _write_together(files: Sequence[NewFile], first: Sequence[Callable[[], None]
     replaced.
     """
     new_directories = {file.path.parent for file in files if not os.path.lexists(file.path.parent)}
+    failed_syncs: list[NotDurableError] = []
+
+    @contextlib.contextmanager
+    def draft_of(file: NewFile) -> Iterator[BinaryIO]:
+        try:
+            with atomic_file(file.path, file.mode, replaces=replaces, inherit=inherit) as draft:
+                yield draft
+        except NotDurableError as error:  # this file is in place, so the others must follow it
+            failed_syncs.append(error)
+
     try:
         with contextlib.ExitStack() as drafts:
             for file in reversed(files):  # the stack names the last draft first
                 file.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-                draft = drafts.enter_context(atomic_file(file.path, file.mode, replaces=replaces, inherit=inherit))
-                write_synced(draft, file.contents)
+                write_synced(drafts.enter_context(draft_of(file)), file.contents)
             with signals.deferred():
                 for call in first:
                     call()
                 drafts.close()
+        if failed_syncs:
+            raise failed_syncs[0]
     finally:
         for directory in new_directories:
             with contextlib.suppress(OSError):
