@@ -107,8 +107,10 @@ def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
     """
     try:
         texts = read_text(path).splitlines()
-    except (OSError, UnreadableTextError) as error:
-        message = f"{path} cannot be read: {getattr(error, 'strerror', error)}"
+    except UnreadableTextError as error:
+        raise CtlError("config", str(error), hint=error.hint) from error
+    except OSError as error:
+        message = f"{path} cannot be read: {error.strerror}"
         hint = "run the command in the directory that contains certs/, or pass --dir"
         raise CtlError("config", message, hint=hint) from error
     lines = []

@@ -13,8 +13,13 @@ import pytest
 from raft_engine.common.installer.machine import InstallError
 from raft_engine.common.settings.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
 from raft_engine.common.texts.text import UnreadableTextError
+from raft_engine.errors import ConfigError
+from raft_engine.management.protocol.access import load_tokens
+from raft_engine.recipes.client.endpoints import Access
 from raft_engine.server.node_config import load_node_config
 from raftctl.credentials.machine_folder import Machine
+from raftctl.credentials.tokens import read_lines
+from raftctl.errors import CtlError
 from raftctl.runbook.apply import delivery
 from raftctl.runbook.drivers import ssh
 from tests.commands.installed_host import Host, append, describe
@@ -127,3 +132,17 @@ def test_appended_tables_override_inherited_ones():
         assert tomllib.loads(as_plain_toml(text)) == {name: old.get(name, {}) | new.get(name, {}) for name in old | new}
         with pytest.raises(UnreadableTextError, match=f"line {len(text.splitlines()) + 1},"):
             parse_node_toml(f"{text}wrong\n")
+
+
+@pytest.mark.parametrize(
+    "read",
+    [load_tokens, read_lines, lambda path: Access.of(None, path, None, None, None).headers()],
+    ids=["node", "raftctl", "connect"],
+)
+def test_each_reader_of_tokens_says_to_save_utf_16_as_utf_8(tmp_path, read):
+    path = tmp_path / "tokens"
+    path.write_text("admin ann cert:ann.client.orders\n", "utf-16")
+    path.chmod(0o600)
+    with pytest.raises((ConfigError, CtlError), match="tokens, line 1") as raised:
+        read(path)
+    assert "save the file as UTF-8" in f"{raised.value} {getattr(raised.value, 'hint', '')}"

@@ -198,7 +198,9 @@ def load_tokens(path: Path) -> tuple[Token, ...]:
         if path.stat().st_mode & _WRITABLE_BY_OTHERS:
             raise ConfigError(f"other users can write {path}; fix it with: chmod go-w {quote(str(path))}")
         lines = read_text(path).splitlines()
-    except (OSError, UnreadableTextError) as error:
+    except UnreadableTextError as error:
+        raise ConfigError(f"{error}; {error.hint}") from error
+    except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error}") from error
     tokens: list[Token] = []
     for number, text in enumerate(lines, start=1):

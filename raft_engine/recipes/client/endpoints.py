@@ -140,7 +140,9 @@ class Access(msgspec.Struct, frozen=True):
         headers = {"content-type": "application/json", "user-agent": f"raft-engine/{__version__}"}
         try:
             token = self.token if self.token_file is None else read_text(self.token_file)
-        except (OSError, UnreadableTextError) as error:
+        except UnreadableTextError as error:
+            raise ConfigError(f"token_file cannot be read: {error}; {error.hint}") from None
+        except OSError as error:
             raise ConfigError(f"token_file cannot be read: {error}") from None
         if token is None:
             return headers
