@@ -76,7 +76,7 @@ def purge(world, rng):
     upto = max(1, max(ends, default=1) + rng.choice((-20, -5, -1, 0, 0, 1000)))
     words = ["--upto", upto, *some_nodes(world, rng), *maybe(rng, 0.15, "--strict")]
     chance = rng.random()
-    return words + ["--snapshot"] * (chance < 0.2) + ["--no-snapshot"] * (chance > 0.7)
+    return words + ["--snapshot"] * (chance < 0.2) + ["--no-snapshot"] * (0.2 <= chance < 0.5)
 
 
 def transfer(world, rng):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.operator import states
 from tests.operator.events import client_writes
+from tests.operator.kernel import sleep
 from tests.operator.oracles import perform
 from tests.operator.procedures import SURE
 
@@ -13,10 +14,9 @@ def damage_voters(world, rng, command):
     if world.store != "disk" or len(world.voters) < 3 or not world.is_calm or len(world.running) > 1:
         return None
     followers = [node for node in world.voters if not world.leads(node)]
-    if any(world.machine(node).is_old for node in world.members):
-        return None
     nodes = rng.choice([followers, [rng.choice(followers)]])
     states.write_ballast(world, 20_000)
+    sleep(0.4)  # a heartbeat tells the followers of the commit
     for machine in map(world.machine, nodes):
         world.settle(lambda: not world.illness())
         machine.damage_ballast()

@@ -163,7 +163,7 @@ class Simulation:
             words, manner = drawing.draw_manner(world, rng, line)
             happenings = self._draw_events(label, rng, is_long=drawing.is_long(line), asks=manner.get("answer"))
             if manner.get("answer") == "yes":
-                happenings = self._draw_event_at_question(f"{label}.q") | happenings
+                happenings |= self._draw_event_at_question(f"{label}.q")
             first = world.runs.get(line[-1])
             perform(world, words, desk=first and first.desk, events=happenings, **manner)
 
