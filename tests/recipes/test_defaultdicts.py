@@ -65,3 +65,17 @@ def test_a_query_that_fails_leaves_no_key_either(cluster):
 def test_look_leaves_no_key(cluster):
     assert cluster.client(Shop).look(lambda shop: shop.flat["missing"]) == 0
     assert cluster.nodes[1].flat == {"known": 1}
+
+
+def test_a_defaultdict_that_a_command_puts_into_a_plain_dict_gets_no_key():
+    class Votes(Replicated):
+        by_poll: dict[str, dict[str, int]]
+
+        @command
+        def vote(self, poll: str, choice: str) -> None:
+            self.by_poll.setdefault(poll, defaultdict(int))[choice] += 1
+
+    cluster = MemoryCluster({1: Votes})
+    cluster.client(Votes).vote("lunch", "soup")
+    assert cluster.client(Votes).look(lambda votes: votes.by_poll["lunch"]["salad"]) == 0
+    assert cluster.nodes[1].by_poll == {"lunch": {"soup": 1}}

@@ -15,13 +15,22 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, get_args
 
+from raft_engine.recipes.definition.uses import used_beside
 from raft_engine.recipes.values.annotations import bare, classes_in, mentioned_by
 from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of
 
 
-def with_nested_defaultdicts(annotations: Mapping[str, Any], first_values: Mapping[str, Any]) -> set[str]:
-    """Return the attributes whose annotation or first value has a `defaultdict` below its top level."""
-    by_annotation = {name for name, annotation in annotations.items() if _leads_to_defaultdict(bare(annotation))}
+def with_nested_defaultdicts(cls: type, annotations: Mapping[str, Any], first_values: Mapping[str, Any]) -> set[str]:
+    """Return the attributes whose annotation or first value has a `defaultdict` below its top level.
+
+    If a command makes a `defaultdict`, a nested `dict` in the annotation of an attribute that it changes counts too.
+    """
+    beside_defaultdict = used_beside(cls, "defaultdict")
+    by_annotation = {
+        name
+        for name, annotation in annotations.items()
+        if _leads_to(bare(annotation), Mapping if name in beside_defaultdict else defaultdict)
+    }
     by_value = {name for name, value in first_values.items() if _defaultdicts_in(_parts_of(value))}
     return by_annotation | by_value
 
@@ -51,8 +60,8 @@ def insertions_undone(found: list[defaultdict[Any, Any]]) -> Iterator[None]:
                 one.popitem()
 
 
-def _leads_to_defaultdict(annotation: Any) -> bool:
-    """Return whether the arguments of an annotation, or the fields of its classes, name `defaultdict`."""
+def _leads_to(annotation: Any, wanted: type) -> bool:
+    """Return whether the arguments of an annotation, or the fields of its classes, name a subclass of `wanted`."""
     in_arguments = {cls for argument in get_args(annotation) for cls in classes_in(argument)}
     in_fields: set[type] = set()
     todo = [*classes_in(annotation)]
@@ -62,7 +71,7 @@ def _leads_to_defaultdict(annotation: Any) -> bool:
             new = set(mentioned_by(cls)) - in_fields
             in_fields |= new
             todo += new
-    return any(issubclass(cls, defaultdict) for cls in in_arguments | in_fields)
+    return any(issubclass(cls, wanted) for cls in in_arguments | in_fields)
 
 
 def _defaultdicts_in(values: Iterable[Any]) -> list[defaultdict[Any, Any]]:

@@ -123,7 +123,7 @@ class Tracker:
         self._first_copies: dict[str, Any] = {}
         """Copies of the first values in `unstorable`, as far as they can be copied."""
         self._record_first_values(undeclared)
-        self.nested = with_nested_defaultdicts(declared, {name: self._value(name) for name in self.first})
+        self.nested = with_nested_defaultdicts(type(machine), declared, {name: self._value(name) for name in self.first})
 
         self._watch_unused_mutables()
 

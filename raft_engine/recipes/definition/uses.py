@@ -70,6 +70,15 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
     return uses
 
 
+def used_beside(cls: type, name: str) -> set[str]:
+    """Return the attributes that are used by those commands, or their helpers, whose code mentions `name`."""
+    uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set())
+    for steps, self_name in _reachable_code(cls, None, deep=True):
+        if any(step.argval == name for step in steps if step.opname in ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD")):
+            _note_uses(steps, self_name, uses)
+    return uses.assigned | uses.maybe_mutated
+
+
 def _reachable_code(cls: type, only: str | None, *, deep: bool) -> Iterator[tuple[list[dis.Instruction], str]]:
     """Yield the instructions of the commands and of each function that they may call, with its name for `self`."""
     members = application_members(cls)
