@@ -21,6 +21,7 @@ class Stock(Replicated):
 class SitedStock(Stock):
     """As on the page, with a query that shows `by_site`."""
 
+    backup_kind = "tests.acceptance.stock.Stock"  # `serve` would refuse the data of another class
     by_site: dict[str, dict[str, int]]
     has_sites: bool
 
