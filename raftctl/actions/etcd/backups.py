@@ -124,7 +124,7 @@ class SnapshotSaver(Saver):
         """Begin the snapshot of a member that has every acknowledged write. An election is waited for.
 
         Raises:
-            CtlError: `no_quorum` if too few members answer to confirm that; else the member's own error.
+            CtlError: `no_quorum` if no quorum confirms that; else the member's own error.
         """
         session = self._session
         time_to_elect = session.deadline.within(QUORUM_WITHIN_S)
@@ -140,11 +140,18 @@ class SnapshotSaver(Saver):
                 raise CtlError(about.code, f"{about.message}; nothing was saved", hint=hint)
 
     def _describe_if_current(self, observed: Observation, source: NodeStatus) -> BackupDescription:
-        if observed.leader is None or not observed.quorum.reached:
-            message = f"no quorum confirms that node {source.node_id} has every acknowledged write"
-            raise CtlError("no_quorum", message, hint=see("doctor"))
+        """Let the member's own read decide, because it may have a quorum that raftctl cannot reach."""
+        message = f"no quorum confirms that node {source.node_id} has every acknowledged write"
+        no_quorum = CtlError("no_quorum", message, hint=see("doctor"))
+        if observed.leader is None and source.leader is None:
+            raise no_quorum
         taken_at = now().strftime("%Y-%m-%dT%H:%M:%SZ")
-        revision = self._session.etcd.confirmed_revision(source.node_id)
+        try:
+            revision = self._session.etcd.confirmed_revision(source.node_id)
+        except CtlError as error:
+            if error.is_transient and (observed.leader is None or not observed.quorum.reached):
+                raise no_quorum from error
+            raise
         return _description(source.cluster, source.cluster_id, source.node_id, taken_at, revision, current=True)
 
 

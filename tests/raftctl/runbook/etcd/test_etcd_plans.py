@@ -196,6 +196,22 @@ def test_a_backup_that_is_not_recorded_is_kept_but_is_no_success(etcd, raftctl, 
     assert (tmp_path / "cp.db").exists()
 
 
+@pytest.mark.parametrize("leader", [1, 2])
+def test_the_only_member_within_reach_of_a_healthy_cluster_makes_the_backup(etcd, raftctl, tmp_path, leader):
+    etcd.leader = leader
+    etcd.members[2].is_down = etcd.members[3].is_down = True  # only for raftctl: member 1 still confirms its reads
+    raftctl("backup save", str(tmp_path / "cp.db"), code=10)  # these members refuse the record
+    assert (tmp_path / "cp.db").exists()
+
+
+def test_a_leader_that_has_yet_to_notice_its_loss_of_the_quorum_makes_no_backup(etcd, raftctl, tmp_path, monkeypatch):
+    etcd.members[2].is_down = etcd.members[3].is_down = True
+    no_reply = mock.Mock(side_effect=CtlError("unreachable", "m1 did not reply"))
+    monkeypatch.setattr("raftctl.client.etcd.etcd_client.EtcdClient.confirmed_revision", no_reply)
+    raftctl("backup save", str(tmp_path / "cp.db"), code=11)
+    assert list(tmp_path.glob("*.db*")) == []
+
+
 def test_a_follower_that_is_cut_off_does_not_make_the_backup(etcd, raftctl, tmp_path):
     etcd.members[2].is_cut_off = True
     assert raftctl("backup save --dry-run -o json", str(tmp_path / "cp.db")).data["node"] == 3
