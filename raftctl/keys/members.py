@@ -78,8 +78,13 @@ class Members(Endpoints):
             urls = [url for url in urls if url not in removed or url in member_urls.values()]
         return list(dict.fromkeys(urls))
 
+    @property
+    def leader_url(self) -> str | None:
+        """Where the last known leader is reached."""
+        return self._reached_at.get(self.leader, self.member_urls.get(self.leader))
+
     def _find_leader_url(self, call: Call) -> str | None:
-        return self._reached_at.get(self.leader, self.member_urls.get(self.leader)) if call.needs_leader else None
+        return self.leader_url if call.needs_leader else None
 
     def select_round(self, call: Call) -> list[str]:
         """Return the URLs that answer, or all if none does. Behind a balancer, the members may never answer."""

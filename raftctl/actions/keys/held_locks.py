@@ -64,7 +64,7 @@ def check_key(session: Session, key: bytes, if_revision: int | None, new_ttl_s: 
     """Enforce the rule for a write of one key, with this condition and this ttl. The reads take no time of `--timeout`.
 
     Args:
-        url: The node that is about to get the write. It refuses that unless it leads, so a stale read there is enough.
+        url: The node that is about to get the write.
 
     Raises:
         CtlError: The write is refused, or the key cannot be read and the rule is not overridden.
@@ -89,12 +89,14 @@ def _find_holder_at_risk(
     """Return the holder whose lock the write would break."""
     engine = session.engine
     new_call = partial(Call, 0.0, once=bool(url), only_at=url, needs_leader=True)
+    # A follower may forward the write, although it lags and so has missed a lock or its release.
+    consistency = "stale" if url == engine.caller.members.leader_url else "linearizable"
     found = None
     with ignoring("key_not_found"):
-        found = engine.kv_get(key, consistency="stale", call=new_call())
+        found = engine.kv_get(key, consistency=consistency, call=new_call())
     if found is None or if_revision not in {None, found.revision} or (holder := holder_in(found.value)) is None:
         return None
-    page = engine.kv_list_with_expiry(key, new_call(), after=None, limit=1, consistency="stale")
+    page = engine.kv_list_with_expiry(key, new_call(), after=None, limit=1, consistency=consistency)
     if not page.expiring or page.rows[0][0] != key:  # a key sorts first among those that begin with it
         return None
     ttl_ms = page.expiring[0].ttl_ms

@@ -88,6 +88,32 @@ def test_a_safe_command_draws_no_warning(raftctl, line, code):
     assert "warning" not in raftctl(line, code=code).err
 
 
+@pytest.mark.parametrize(("is_held", "code"), [(True, 5), (False, 0)])
+def test_a_lagging_follower_that_forwards_the_write_is_not_believed(cluster, raftctl, monkeypatch, is_held, code):
+    outdated = {} if is_held else dict(cluster.keys)
+    if not is_held:
+        cluster.keys.clear()
+    answer = cluster._key_value
+
+    def lag(request):
+        with monkeypatch.context() as patch:
+            if request.url.params.get("consistency") == "stale":
+                patch.setattr(cluster, "keys", outdated)
+            return answer(request)
+
+    monkeypatch.setattr(cluster, "_key_value", lag)
+    cluster.down[1] = httpx.ConnectError("[Errno 111] Connection refused")
+    cluster.blocked.add(1)
+    raftctl("kv put jobs/mail v", code=code)
+
+
+def test_the_check_at_the_leader_waits_for_no_quorum(cluster, raftctl):
+    reads = []
+    cluster.hooks.append(lambda request: reads.append(request.url.params.get("consistency")))
+    raftctl("kv put jobs/mail stopped --ttl 15s", code=0)
+    assert set(reads) == {None, "stale"}
+
+
 def test_a_check_that_fails_is_repeated_with_the_write(cluster, raftctl):
     cluster.answers("/v1/kv/jobs/mail", httpx.ReadError("reset"), problem(503, "overloaded"), method="GET")
     assert names_holder(raftctl("kv put jobs/mail v", code=5).err)
