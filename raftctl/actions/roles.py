@@ -20,8 +20,7 @@ ROLES: Final[Mapping[str, str]] = {
 def check_role(session: Session, role: str, nodes: Sequence[int], what: str) -> None:
     """Ask each node whether the caller has a role. Each node has a tokens file of its own.
 
-    A node that does not answer, or is too old to be asked, is skipped: it checks the role itself when the
-    change arrives.
+    A node that does not answer is skipped: it checks the role itself when the change arrives.
 
     Raises:
         CtlError: `forbidden` if a node denies the role.

@@ -13,7 +13,7 @@ A context is *bound* to the cluster that it has reached, and refuses any other. 
     unbound by `context use`                       empty    set       `last_reached`
     unbound by adding or removing the context      empty    empty     neither
 
-Version 0.2 writes the context's name alone as the key. raftctl falls back on such an entry if one of
+Version 0.2 wrote the context's name alone as the key. raftctl falls back on such an entry if one of
 the context's endpoints is among the entry's `nodes`.
 """
 

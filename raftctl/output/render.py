@@ -47,7 +47,7 @@ class _Frame(NamedTuple):
 _QUOTED: Final = ("| ", "$ ")
 """The prefixes of a line that a runbook's command printed, and of a line that shows such a command."""
 _UNKNOWN_CONFIG_PATH: Final = "node.toml"
-"""The `--config` of a recommended `raft-engine` command whose node is down, or too old to report its real paths."""
+"""The `--config` of a recommended `raft-engine` command whose node has not reported its real paths."""
 _STAND_IN_ITEM: Final = "the items"
 """Stands in for the items of a list, so that the text of a document can be split around them."""
 _UNFOLDED: Final = 100_000

@@ -391,7 +391,7 @@ def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
     data: dict[str, Any] = {
         "node_id": node.node_id,
         "role": observed.role(node.node_id),
-        "state": "learner" if state == "blank" else state,  # released versions report a blank node as a learner
+        "state": "learner" if state == "blank" else state,  # scripts rely on this value for a blank node
         "management": node.management,
         "raft": node.raft or None,
         "lag": observed.lag(node.node_id) if node.node_id is not None else None,

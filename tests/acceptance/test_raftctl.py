@@ -67,7 +67,7 @@ def test_degraded_and_no_quorum_have_their_exit_codes_and_reads_need_no_leader(m
     cluster.leader(among=[node.node_id for node in cluster if node is not first])
     cluster.raftctl("health", code=10)
     count = cluster.raftctl("explain", "heartbeat", "-o", "json").data["quorum"][0]["count"]
-    assert (count["up"], count["tolerance"]) == (2, 0)
+    assert (count["up"], count["failure_tolerance"]) == (2, 0)
     assert {"answers", "tolerance"} <= rules_of_doctor(cluster, 10)
     second.kill()
     survivor = next(node for node in cluster if node.alive)

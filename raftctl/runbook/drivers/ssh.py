@@ -1,8 +1,8 @@
 """The driver `ssh`: the driver `command` with built-in commands for the shipped systemd unit.
 
 The host comes from the membership. A host's name may lead to any machine, so each command first checks that the
-machine has this node of this cluster. That check is a shell script, because it must also work with version 0.3.0, and
-with a node that cannot start.
+machine has this node of this cluster. That check is a shell script, because it must also work with
+a node that cannot start.
 Source: docs/runbooks.md.
 """
 
