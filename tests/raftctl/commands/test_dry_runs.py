@@ -12,6 +12,7 @@ import pytest
 from raftctl.command_table import COMMANDS
 from raftctl.local_cluster import Sandbox
 from tests.ports import free_sandbox_port
+from tests.raftctl.asking import plans_in_each_manner
 from tests.raftctl.backups import backup_of
 from tests.raftctl.fake_cluster import url
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
@@ -173,6 +174,14 @@ def test_a_dry_run_ends_as_its_command_and_changes_nothing(raftctl, prepare, cas
     assert bool(real.code) == (case in REFUSED), real.err
     if real.code:
         assert dry.error["code"] == real.error["code"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", [*REFUSED, *ACCEPTED])
+def test_a_dry_run_is_the_same_for_a_person_and_a_script(raftctl, prepare, monkeypatch, case):
+    line = f"--dry-run {prepare(case).removeprefix(SURE)}"
+    of_person, with_yes, unconfirmed = plans_in_each_manner(raftctl, monkeypatch, line)
+    assert of_person == with_yes == unconfirmed
 
 
 def test_every_command_that_changes_something_has_a_refusal():
