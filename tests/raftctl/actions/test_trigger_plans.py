@@ -450,9 +450,6 @@ def test_only_a_snapshot_on_its_own_is_followed_by_the_automatic_purge():
     assert not any(words in steps(purge(70, snapshots=True)) for words in ("then purges", "automatic purge"))
 
 
-KEEPS_20 = NodeSettings({"raft.max_in_snapshot_log_to_keep": 20, "raft.max_in_snapshot_log_bytes_to_keep": 1000}, ())
-
-
 @pytest.mark.parametrize(("matching", "is_named"), [(39, True), (40, False)])
 def test_a_purge_names_a_follower_that_still_needs_the_entries(matching, is_named):
     observed = poll(targets={3: {"matching": log_id(matching)}})
