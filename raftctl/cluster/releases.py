@@ -1,7 +1,7 @@
 """The one place that judges the version of a raft_engine node.
 
-raftctl works with nodes from `OLDEST` on. `status` and `doctor` name an older node, and `Discovery` refuses it
-for all other commands. So all other code may rely on every feature of `OLDEST`.
+raftctl works with nodes from `OLDEST_VERSION` on. `status` and `doctor` name an older node, and `Discovery` refuses it
+for all other commands. So all other code may rely on every feature of `OLDEST_VERSION`.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from raft_engine.common.installer.differences import OLDEST_VERSION, is_unsupported
 from raftctl.advice import Advice
 from raftctl.cluster.models import NodeStatus
 from raftctl.errors import CtlError
 from raftctl.text import listed, printable
 
-OLDEST: Final = (0, 9, 0)
 TO_UPGRADE: Final = Advice("stop all nodes, and upgrade them together, as described in docs/upgrade.md#older-releases")
 
 
@@ -25,7 +25,7 @@ def why_too_old(statuses: Iterable[NodeStatus]) -> str:
     if not versions:
         return ""
     each = listed([f"node {node} runs {printable(version)}" for node, version in sorted(versions.items())])
-    return f"{each}, but this raftctl needs {'.'.join(map(str, OLDEST))} or later on every node"
+    return f"{each}, but this raftctl needs {OLDEST_VERSION} or later on every node"
 
 
 def refuse_old_nodes(statuses: Iterable[NodeStatus]) -> None:
@@ -36,5 +36,5 @@ def refuse_old_nodes(statuses: Iterable[NodeStatus]) -> None:
 
 def _is_too_old(status: NodeStatus) -> bool:
     """A version that cannot be read counts as supported, because every older release has a plain number."""
-    numbers = re.match(r"([0-9]{1,9})\.([0-9]{1,9})\.([0-9]{1,9})", status.version)
-    return status.etcd is None and numbers is not None and tuple(map(int, numbers.groups())) < OLDEST
+    numbers = re.match(r"[0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9}", status.version)
+    return status.etcd is None and numbers is not None and is_unsupported(numbers[0])
