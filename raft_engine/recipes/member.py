@@ -20,6 +20,7 @@ from raft_engine.recipes.calling import leaving, once
 from raft_engine.recipes.calling.codec import Codec, Request
 from raft_engine.recipes.calling.slow_queries import SlowQueries
 from raft_engine.recipes.definition.calls import (
+    Copied,
     Failure,
     NoSuchCall,
     NotYetSupported,
@@ -172,6 +173,8 @@ class MemberClient:
     def call(self, request: Request) -> Any:
         async def call_on_loop(raft: ServiceRaft) -> Any:
             result = await self._write(raft, request)
+            if isinstance(result, Copied):
+                return result.value
             return await _finished(request, result) if isinstance(result, Reply | Failure) else result
 
         return self.handle.run(call_on_loop)

@@ -44,6 +44,7 @@ from raft_engine.recipes.definition.calls import (
     OTHER_VERSION,
     Call,
     Command,
+    Copied,
     Failure,
     Method,
     NotYetSupported,
@@ -55,6 +56,7 @@ from raft_engine.recipes.definition.calls import (
     failure_of,
     origin_of,
     query,
+    unsent_result,
 )
 from raft_engine.recipes.definition.copies import detached
 from raft_engine.recipes.definition.defaultdicts import defaultdicts_of, insertions_undone
@@ -371,7 +373,8 @@ class Replicated(ServedMachine):
             typed = self.raft_codec.arguments(call)
         except Exception as error:
             raise Rejected(f"the state machine refuses the query: {error}") from error
-        run = functools.partial(self._raft_queries[call.name].run, typed=typed)
+        method = self._raft_queries[call.name]
+        run = functools.partial(method.run, typed=typed)
         option = call.program  # a query has no program, so the field holds an option
 
         leases = self.raft_state.leases
@@ -379,9 +382,9 @@ class Replicated(ServedMachine):
             # A watched query judges leases only by their recorded ages, on which all nodes agree.
             leases.ignores_clock = option == WATCHED
             result = self._raft_in_context(self.raft_reading, run, members)
-            with contextlib.suppress(TypeError):  # the plain form below may still hold the result
+            with contextlib.suppress(TypeError):  # the part that fails may have no annotation, and so become plain data
                 return Reply(self.raft_codec.encode_result(result, by_columns=option == WANTS_COLUMNS))
-            return Reply(encode_in_order(result))
+            return Reply(self.raft_codec.encode_converted_result(method, result))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             if failure := self._raft_detached_failure(error):
                 return failure
@@ -564,7 +567,7 @@ class Replicated(ServedMachine):
         # `wants_plain` marks an exact entry whose caller expects the result of a plain call.
         if isinstance(call, Call) or (call.wants_plain and state.keeps_plain_calls):
             return detached(result, self)
-        return _reply_or_copy(self, result, wants_plain=call.wants_plain)
+        return _reply_or_copy(self, method, result, wants_plain=call.wants_plain)
 
     def _raft_failure_of_command(
         self, error: BaseException, method: Command[..., Any], name: str, index: int
@@ -642,12 +645,19 @@ async def _raise(error: Exception) -> None:
     raise error
 
 
-def _reply_or_copy(machine: Replicated, result: object, *, wants_plain: bool) -> object:
+def _reply_or_copy(machine: Replicated, method: Command[..., Any], result: object, *, wants_plain: bool) -> Reply | Copied:
     """Return a command's result in a `Reply`, or as a copy if it cannot be encoded."""
     try:
         return Reply(encode_in_order(result) if wants_plain else machine.raft_codec.encode_result(result))
     except (TypeError, OverflowError, UnicodeError, RecursionError):
-        return detached(result, machine)
+        return Copied(detached(result, machine), _converted_reply(machine.raft_codec, method, result))
+
+
+def _converted_reply(codec: Codec, method: Command[..., Any], result: object) -> Reply:
+    try:
+        return Reply(codec.encode_converted_result(method, result))
+    except Exception as error:  # noqa: BLE001 (the caller is told)
+        return unsent_result(error)
 
 
 def _remember_failure(failures: dict[tuple[int, int], Failure], session: int, serial: int, failure: Failure) -> None:
@@ -690,6 +700,8 @@ def _stored_form(result: object, *, is_exact_call: bool) -> bytes | str | None:
         return origin_of(result.error) if is_exact_call else type(result.error).__name__
     if is_exact_call and isinstance(result, Reply):
         return result.value
+    if isinstance(result, Copied):
+        return None if result.reply.error else result.reply.value
     try:
         return encode(result)
     except Exception:  # noqa: BLE001 (`result_again` reports it)

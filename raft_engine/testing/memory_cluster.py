@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.recipes.calling.codec import WATCHED, Request, decode_any_call
-from raft_engine.recipes.definition.calls import Failure, as_reply, reply_to_command
+from raft_engine.recipes.definition.calls import Copied, Failure, as_reply, reply_to_command
 from raft_engine.recipes.definition.copies import detached
 from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.replicated import Replicated
@@ -194,7 +194,7 @@ class MemoryClient:
             return request.finish(reply_to_command(outcome))
         if isinstance(outcome, Reply | Failure):
             return request.finish(outcome, is_own=True)
-        return outcome  # any other value needs no decoding
+        return outcome.value if isinstance(outcome, Copied) else outcome  # it needs no decoding
 
     def call(self, request: Request) -> Any:
         def run_command(_machine: Replicated) -> Any:

@@ -4,7 +4,7 @@ Every call is sent in the exact form. The plain form is that of:
 
 - the entries that a member writes by itself (versions/announcing.py),
 - the entries of `Replicated.encode`, and the commands in logs from before version 4 of the recipes (state.py),
-- the results of such commands, and results that the exact form cannot hold.
+- the results of such commands.
 
 **The exact form**
 
@@ -278,6 +278,19 @@ class Codec:
             with suppress(Exception):  # not every result can be arranged in columns
                 return _written(ColumnWriter(self.state.names), result)
         return _written(Writer(self.state.names, Purpose.CALL), result)
+
+    def encode_converted_result(self, method: Method[..., Any], result: object) -> bytes:
+        """Encode a result that `encode_result` refuses, after the conversion that its caller would make anyway.
+
+        The parts without an annotation thus become plain data, and all other parts stay exact.
+
+        Raises:
+            CannotKeep: An annotated part cannot be encoded, or another part cannot become plain data.
+        """
+        try:
+            return self.encode_result(conformed(result, method.types.get("return", Any), Role.RESULT))
+        except CannotKeep as error:
+            raise CannotKeep(f"the result of {method.name}: {error}") from None
 
     def decode_result(self, method: Method[..., Any], data: bytes, *, is_own: bool = False) -> Any:
         """Decode a result in either form, and convert it to the method's return annotation.

@@ -85,6 +85,18 @@ class Failure(msgspec.Struct, frozen=True):
     error: Exception
 
 
+class Copied(msgspec.Struct, frozen=True):
+    """The result of a command, if it cannot be encoded as it is.
+
+    Attributes:
+        value: A copy of the result, for a caller in this process.
+        reply: What any other caller gets: the result as its annotation converts it, or an error.
+    """
+
+    value: object
+    reply: Reply
+
+
 class Machine(Protocol):
     """The part of `Replicated` that its commands and queries use."""
 
@@ -503,9 +515,14 @@ def reply_to_command(result: object) -> Reply:
     """Convert the result that `apply` returned for a command to the reply for another process."""
     if isinstance(result, Reply | Failure):
         return as_reply(result)
+    if isinstance(result, Copied):
+        return result.reply
     try:
         return Reply(encode_in_order(result))
     except Exception as error:  # noqa: BLE001 (the caller is told)
-        return Reply(
-            error=OutcomeUnknown.__name__, text=f"the command was carried out, but its result cannot be sent: {error}"
-        )
+        return unsent_result(error)
+
+
+def unsent_result(error: Exception) -> Reply:
+    """Return the reply to a command whose result cannot be encoded."""
+    return Reply(error=OutcomeUnknown.__name__, text=f"the command was carried out, but its result cannot be sent: {error}")
