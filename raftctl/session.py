@@ -16,6 +16,7 @@ from raft_engine.common.settings.deployment import SHIPPED
 from raft_engine.common.tls import why_exposed
 from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand, TypedCommand
 from raftctl.checks.advice import workable
+from raftctl.checks.findings import Finding, warnings_in
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.context_members import addresses_in, context_with_credentials, follow_members
 from raftctl.client.etcd.naming import node_named
@@ -195,6 +196,11 @@ class Session:
         if isinstance(self.client, EngineClient):
             raise CtlError("not_supported", "this command is for etcd clusters")
         return cast("EtcdClient", self.client)
+
+    def warn_of(self, findings: Sequence[Finding]) -> None:
+        """Print each warning among the findings once."""
+        for text in dict.fromkeys(map(str, warnings_in(findings))):
+            self.output.warn(text)
 
     def update_context(self) -> None:
         """Store the members' addresses in the context and the cluster's directory after a change of members.

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from raftctl.actions.action import Plan
 from raftctl.actions.settling import Settling, is_worth_waiting
-from raftctl.checks.findings import Finding, Verdict, apply_relevant_overrides, enforce
+from raftctl.checks.findings import apply_relevant_overrides, enforce, warnings_in
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -22,10 +22,6 @@ from raftctl.session import Session
 def gravest_of(plans: Sequence[Plan]) -> Plan:
     """Return the first of the plans that need the most confirmation."""
     return max(plans, key=lambda plan: list(Tier).index(plan.tier))
-
-
-def warnings_in(findings: Sequence[Finding]) -> list[Finding]:
-    return [item for item in findings if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}]
 
 
 def confirm_plans(session: Session, plans: Sequence[Plan], question: str, observed: Observation | None) -> None:

@@ -23,7 +23,7 @@ import msgspec
 
 from raft_engine.common.texts.progress import ProgressBar
 from raftctl.actions.action import Action, LeftOut, P, Plan
-from raftctl.actions.confirmation import confirm_plans, gravest_of, warnings_in
+from raftctl.actions.confirmation import confirm_plans, gravest_of
 from raftctl.actions.explain import explain_actions
 from raftctl.actions.roles import ROLES, check_role
 from raftctl.advice import Advice, Command, see
@@ -219,7 +219,7 @@ def _ask(session: Session, plans: Sequence[Plan]) -> None:
     findings = [item for plan in plans for item in plan.findings]
     if asks or session.flags.verbose:
         show_rules(session, findings)
-    warn_of(session, findings)
+    session.warn_of(findings)
     confirm_plans(session, plans, question, session.seen)
 
 
@@ -243,11 +243,6 @@ def default_node_with_warning(session: Session, observed: Observation, chosen: i
             f"this command acts on node {chosen}: --endpoint only finds the cluster, and --node N selects a node"
         )
     return chosen
-
-
-def warn_of(session: Session, findings: Sequence[Finding]) -> None:
-    for text in dict.fromkeys(map(str, warnings_in(findings))):
-        session.output.warn(text)
 
 
 class _Sent(msgspec.Struct, frozen=True):

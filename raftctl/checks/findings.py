@@ -145,6 +145,10 @@ def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
     )
 
 
+def warnings_in(findings: Sequence[Finding]) -> list[Finding]:
+    return [item for item in findings if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}]
+
+
 def enforce(findings: Sequence[Finding], what: str) -> None:
     """Raise the `refusal` of an action, if any finding refuses it."""
     if (error := refusal(findings, what)) is not None:

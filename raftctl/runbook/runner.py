@@ -33,7 +33,6 @@ from raft_engine.common.run_record import RunProgress, RunSummary
 from raftctl import __version__, signals
 from raftctl.actions.action import plan_for
 from raftctl.actions.confirmation import confirm_plans
-from raftctl.actions.perform import warn_of
 from raftctl.actions.roles import check_role
 from raftctl.actions.settling import Settling, Starting
 from raftctl.advice import NO_ADVICE, Advice, Command, see
@@ -294,7 +293,7 @@ def approve(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> 
         return None
     _check_role(session, runbook, planned.observed, planned.plan.what)
     _present_plan(run, planned, cluster_run)
-    warn_of(session, planned.plan.findings)
+    session.warn_of(planned.plan.findings)
 
     def plan_again(now: Observation) -> Plan:
         latest = plan_run(session, copy.copy(runbook), now, replaced)
@@ -911,7 +910,7 @@ def _approve_rest(run: Run, file: RunFile, observed: Observation, *, goes_back: 
     _check_rest(run, plan)
     if needs_confirmation:
         if is_interactive(session.settings):
-            warn_of(session, plan.findings)
+            session.warn_of(plan.findings)
         confirm_plans(session, [plan], what, observed)
 
 

@@ -8,7 +8,6 @@ from itertools import islice
 from typing import Final
 
 from raftctl.actions.keys.expiring_keys import expiring_pages
-from raftctl.actions.perform import warn_of
 from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.checks.findings import Finding, apply_relevant_overrides, enforce, finding, unknown
 from raftctl.cluster.lock_holder import LockHolder, holder_in
@@ -80,7 +79,7 @@ def check_key(session: Session, key: bytes, if_revision: int | None, new_ttl_s: 
         found = no_held_locks({} if holder is None else {key: holder})
     judged = apply_relevant_overrides([found], session.flags.override)
     enforce(judged, f"change {printable(key.decode('utf-8', 'backslashreplace'))}")
-    warn_of(session, judged)
+    session.warn_of(judged)
 
 
 def _find_holder_at_risk(

@@ -14,7 +14,6 @@ import msgspec
 
 from raft_engine.common.recovery_plan import EntryId, Lost, Member, RecoveryPlan, Start, Survivor, encode_plan
 from raft_engine.common.start_position import first_numbers
-from raftctl.actions.perform import warn_of
 from raftctl.actions.recovery.survey import survey
 from raftctl.advice import Advice
 from raftctl.checks.findings import refusal, with_overrides
@@ -46,7 +45,7 @@ def plan_recovery(
     findings = with_overrides(rules(choice, signs_of_life), session.flags.override)
     plan = make_plan(choice, time.time())
     error = refusal(findings, f"recover cluster {choice.cluster}")
-    warn_of(session, findings)
+    session.warn_of(findings)
 
     written_file = None
     if to is not None and error is None:
