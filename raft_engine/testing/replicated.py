@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from raft_engine.errors import Damaged, Rejected
 from raft_engine.recipes.calling.codec import Request
-from raft_engine.recipes.definition.calls import Command, Failure, Method, NotYetSupported, UnknownCall
+from raft_engine.recipes.definition.calls import Command, Copied, Failure, Method, NotYetSupported, UnknownCall
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.values.digest import Frozen
 from raft_engine.recipes.values.exact import Purpose, Reader, Writer
@@ -539,6 +539,8 @@ def _methods_to_call(client: Replicated) -> list[Method[..., Any]]:
 def _as_seen_by_caller(request: Request, outcome: object) -> object:
     if isinstance(outcome, Failure):
         return outcome.error
+    if isinstance(outcome, Copied):
+        return outcome.value
     return request.finish(outcome) if isinstance(outcome, Reply) else outcome
 
 
@@ -570,4 +572,4 @@ def _comparable(value: object) -> object:
         return type(value.error).__name__
     if isinstance(value, Reply):
         return value.value
-    return Frozen(value).digest()
+    return Frozen(value.value if isinstance(value, Copied) else value).digest()

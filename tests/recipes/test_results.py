@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
@@ -12,7 +13,7 @@ from raft_engine import OutcomeUnknown, Replicated, command, query
 from raft_engine.api.exactly_once import OPEN, write_data
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.definition.calls import reply_to_command
-from raft_engine.testing.replicated import in_memory
+from raft_engine.testing.replicated import check_replicated, in_memory
 from tests.core.builder import entry
 
 EAST = datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=2)))
@@ -75,3 +76,17 @@ def test_only_the_part_without_an_annotation_becomes_plain_data():
     request, replies = attempts_of_client("note")
     for at, note in [in_memory(Till).last_note(), *map(request.finish, replies)]:
         assert (at.isoformat(), note) == (EAST.isoformat(), {"kind": "refund", "cents": 500})
+
+
+NUMBERS = itertools.count()
+
+
+class Unrepeatable(Replicated):
+    @command
+    def draw(self) -> Any:
+        return [next(NUMBERS), refund()]
+
+
+def test_check_replicated_compares_and_shows_such_results():
+    with pytest.raises(AssertionError, match=r"the results differ between the nodes: \[\d+, "):
+        check_replicated(Unrepeatable)
