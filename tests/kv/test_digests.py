@@ -227,8 +227,8 @@ def wait_for_the_end_of(found: list[threading.Thread]) -> None:
 
 def catching_up(log: Log, walks: Walks, monkeypatch) -> list[int]:
     """Apply four marks at once, with writes between them; return their indexes."""
-    take_view = log.store._view_for_digest
-    monkeypatch.setattr(log.store, "_view_for_digest", lambda last_applied: WatchedView(take_view(last_applied), walks))
+    add_mark = log.store._digests.mark
+    monkeypatch.setattr(log.store._digests, "mark", lambda view, **options: add_mark(WatchedView(view, walks), **options))
     entries = [entry(index, encode_put(b"%06d" % index, b"v")) for index in range(1, KEYS + 1)]
     last = len(entries)
     for index in range(last + 1, last + 9, 2):
