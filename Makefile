@@ -1,4 +1,4 @@
-# What people and the CI type. Every target makes its own set-up in .venv; nothing outside this
+# What people and the CI type. Every target makes its own set-up in .tools; nothing outside this
 # directory is touched, except that bench and scale install etcd, wrk and h2load from
 # Debian's packages where they are missing and may be installed.
 # Another Python than the first one found: make test PYTHON=/path/to/python3
@@ -11,10 +11,14 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-VENV := .venv
+VENV := .tools
 BIN := $(VENV)/bin
 # Stamps. An environment works only with the Python and in the place that it was made for.
 MADE := $(VENV)/made-$(firstword $(shell echo '$(CURDIR) $(PYTHON)' | cksum))
+# make empties its directory only if this file is in it. README's .venv belongs to the user.
+OURS := $(VENV)/belongs-to-make
+ONLY_IF_OURS = [ ! -e $(VENV) ] || [ -f $(OURS) ] || [ -z "$$(ls -A $(VENV))" ] \
+	|| { echo "error: make did not create $(VENV); move it elsewhere" >&2; exit 1; }
 PROGRAMS := $(VENV)/programs-installed
 TOOLS := $(VENV)/tools-installed
 SITE_TOOLS := $(VENV)/site-tools-installed
@@ -57,9 +61,11 @@ NEEDED_BY_BUILD := $(filter compiled,$(BUILD))
 COMPILED_PACKAGES := $(addprefix tests/,api core kv lifecycle management runtime server service storage transport simulation)
 
 $(MADE):
-	@[ ! -e $(VENV) ] || [ -f $(VENV)/pyvenv.cfg ] || { echo "error: $(VENV) is no virtual environment; move it elsewhere" >&2; exit 1; }
+	@$(ONLY_IF_OURS)
 	@for python in $(PYTHONS); do \
-		"$$python" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && exec "$$python" -m venv --clear $(VENV); \
+		"$$python" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || continue; \
+		mkdir -p $(VENV) && touch $(OURS) && find $(VENV) -mindepth 1 ! -path $(OURS) -delete || exit; \
+		exec "$$python" -m venv $(VENV); \
 	done; \
 	echo "error: no Python 3.11 or later with the module venv among: $(PYTHONS)" >&2; \
 	echo "hint: install one (apt-get install python3 python3-venv), or name it: make PYTHON=/path/to/python3" >&2; exit 1
@@ -252,6 +258,7 @@ compiled-test: compiled-quick ## The same, then real processes: every trigger, a
 	@$(IN_SANDBOX) $(TEST_COMPILED) tests/acceptance/test_triggers.py tests/acceptance/test_crashes.py
 	@rm -rf $(SANDBOX)
 
-clean: ## Remove .venv and everything that was made here
-	rm -rf .venv .demo .bench .compiled .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist *.egg-info
+clean: ## Remove .tools and everything that was made here
+	@$(ONLY_IF_OURS)
+	rm -rf $(VENV) .demo .bench .compiled .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist *.egg-info
 	find raft_engine raftctl tests scripts examples -name __pycache__ -type d -prune -exec rm -rf {} +

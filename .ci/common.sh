@@ -53,6 +53,6 @@ install_tools() {
         "strace strace" "zsh zsh" "mount mount" "nginx nginx-light" "haproxy haproxy" \
         "etcd etcd-server" "etcdctl etcd-client" "mkfs.ext4 e2fsprogs" "mkfs.xfs xfsprogs" \
         "shellcheck shellcheck" "systemd-analyze systemd" "groff groff-base"
-    make .venv/tools-installed
+    make .tools/tools-installed
     sh scripts/install_etcd.sh
 }

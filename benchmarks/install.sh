@@ -36,7 +36,7 @@ if ! makes_environments "$python"; then
         echo "error: BENCH_PYTHON=$BENCH_PYTHON is no Python from 3.11 on that can make environments" >&2
         exit 1
     fi
-    python=.venv/bin/python
+    python=.tools/bin/python
 fi
 home="$("$python" -c 'import sys; print(sys.base_prefix)')"
 [ "$(.bench/venv/bin/python -c 'import sys; print(sys.base_prefix)' 2>/dev/null)" = "$home" ] || rm -rf .bench/venv

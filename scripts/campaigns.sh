@@ -12,7 +12,7 @@ left_out=""
 build=plain
 
 others=""
-if command -v cc >/dev/null && .venv/bin/python -c 'import os, sys, sysconfig; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))'; then
+if command -v cc >/dev/null && .tools/bin/python -c 'import os, sys, sysconfig; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))'; then
     build=compiled
     others="compiled "
 else

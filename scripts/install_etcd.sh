@@ -1,12 +1,12 @@
 #!/bin/sh
 # install_etcd.sh [FOLDER [SUITE]]: unpacks etcd, etcdctl and etcdutl of a Debian suite into FOLDER.
-# By default that is etcd 3.5.16 of Debian 13 (trixie), in .venv/etcd-3.5, where the tests look for
+# By default that is etcd 3.5.16 of Debian 13 (trixie), in .tools/etcd-3.5, where the tests look for
 # it. Nothing is installed, root is not needed, and the system's package lists stay as they are.
 # Once it is there, nothing is done; where it cannot be had, its tests are skipped,
 # or with REQUIRE_TOOLS=1 this script fails.
 set -u
 cd "$(dirname "$0")/.." || exit 1
-folder=${1:-.venv/etcd-3.5}
+folder=${1:-.tools/etcd-3.5}
 suite=${2:-trixie}
 
 [ ! -x "$folder/etcdutl" ] || exit 0

@@ -7,8 +7,8 @@ set -eu
 cd "$(dirname "$0")/.."
 python=$1
 versions=$2
-home=.venv/slice-$versions
-uv=.venv/bin/uv
+home=.tools/slice-$versions
+uv=.tools/bin/uv
 
 "$uv" venv --quiet --clear --python "$python" "$home"
 if [ "$versions" = lowest ]; then

@@ -15,7 +15,7 @@ from tests.rehearsal.shell import Shell
 from tests.rehearsal.wheels import ROOT, WHEELS
 from tests.samples import commands, sections
 
-ETCDUTL: Final = ROOT / ".venv/etcd-3.5/etcdutl"
+ETCDUTL: Final = ROOT / ".tools/etcd-3.5/etcdutl"
 """Debian 12 has no etcdutl."""
 NEW_CERTIFICATE: Final = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 365"
 
