@@ -56,7 +56,7 @@ def on_purge_log_requested(state: RaftState, event: PurgeLogRequested, now: Mill
 def purge_after_snapshot(state: RaftState, now: Millis, out: Outbox) -> None:
     """Purge by policy, unless a request for the snapshot has asked to keep the log (rule 5)."""
     if state.keeps_log:
-        state.keeps_log = bool(state.snapshot_waiters)  # the request may still wait for a later snapshot
+        state.keeps_log = state.snapshot_requested_upto > state.snapshot.last_log_id.index  # it needs a later snapshot
         state.keeps_entries_for_targets = False  # completing that purge would go by the new snapshot
     else:
         by_policy(state, now, out)

@@ -4,7 +4,7 @@ The *policy* builds snapshots without a request.
 
 Rules:
 1. One build at a time. A request during a build waits for that build. If that snapshot does not
-   cover enough, another snapshot is built.
+   cover enough, another snapshot is built, even if the caller no longer waits. A failed build ends the request.
 2. A finished snapshot is used unless it is older: another snapshot may have been installed
    meanwhile. One that ends at the same entry replaces a lost snapshot.
 3. After a new snapshot the policy may purge the log (`purging`).
@@ -64,6 +64,7 @@ def on_snapshot_requested(state: RaftState, event: SnapshotRequested, now: Milli
         out.respond(event.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=Hint(run("see", "raftctl doctor"))))
         return
     state.keeps_log |= event.keeps_log
+    state.snapshot_requested_upto = need
     state.snapshot_waiters.append(SnapshotWaiter(event.ticket, need, now + event.wait_ms))
     _build(state, now, out)
     expire(state, now, out)
@@ -171,6 +172,7 @@ def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: 
             detail = event.failure or "the state machine deferred the snapshot"
             out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=_advise_on_failure(state, event)))
         state.snapshot_waiters.clear()
+        state.snapshot_requested_upto = 0
         return
     if event.meta.last_log_id.index >= state.snapshot.last_log_id.index:
         state.snapshot = event.meta
@@ -179,9 +181,7 @@ def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: 
 
 
 def resume(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the callers that the newest snapshot satisfies, and build another snapshot for the
-    other callers.
-    """
+    """Answer the callers that the newest snapshot satisfies, and build another snapshot if a request needs more."""
     waiting = []
     for waiter in state.snapshot_waiters:
         if waiter.need <= state.snapshot.last_log_id.index:
@@ -189,7 +189,7 @@ def resume(state: RaftState, now: Millis, out: Outbox) -> None:
         else:
             waiting.append(waiter)
     state.snapshot_waiters = waiting
-    if waiting:
+    if state.snapshot_requested_upto > state.snapshot.last_log_id.index:
         _build(state, now, out)
 
 

@@ -322,6 +322,8 @@ class RaftState:
     snapshot_begun_at: Millis = 0.0
     snapshot_pause_until: Millis = 0.0
     """The policy builds no snapshot before this time (`snapshotting`, rule 4)."""
+    snapshot_requested_upto: int = 0
+    """The highest index that a request wants a snapshot to cover, even if its caller no longer waits."""
     snapshot_waiters: list[SnapshotWaiter] = field(default_factory=list)
     receiving: SnapshotMeta | None = None
     """The snapshot whose chunk was last passed to the store."""

@@ -73,6 +73,19 @@ def test_a_request_for_more_than_the_running_build_starts_another_one():
     assert [7] == [outcome.effective["upto"] for outcome in outcomes(node.do(SnapshotBuilt(meta(3, 7))))]
 
 
+def test_a_request_is_built_after_its_wait_has_ended():
+    node = node_with()
+    node.state.building_snapshot = True
+    assert [False] == [outcome.observed for outcome in outcomes(snapshot(node, wait_ms=0.0))]
+    assert [BuildSnapshot() in node.do(SnapshotBuilt(meta(3, index))) for index in (4, 5)] == [True, False]
+
+
+def test_a_failed_build_ends_a_request_to_keep_the_log():
+    node = keeping_log(node_with(), wait_ms=0.0)
+    assert BuildSnapshot() not in node.do(SnapshotBuilt(None))
+    assert purges(node.do(SnapshotBuilt(meta(3, 5))))
+
+
 def test_a_deferred_build_is_reported():
     node = node_with()
     snapshot(node)
@@ -112,10 +125,11 @@ def test_a_request_keeps_the_log_until_the_next_snapshot(wait_ms):
     assert [purges(node.do(SnapshotBuilt(meta(3, index)))) for index in (5, 5)] == [False, True]
 
 
-def test_a_request_during_a_build_keeps_the_log_after_both_builds():
+@pytest.mark.parametrize("wait_ms", [0.0, 1000.0])
+def test_a_request_during_a_build_keeps_the_log_after_both_builds(wait_ms):
     node = node_with()
     node.state.building_snapshot = True
-    keeping_log(node)
+    keeping_log(node, wait_ms)
     assert [purges(node.do(SnapshotBuilt(meta(3, index)))) for index in (4, 5, 5)] == [False, False, True]
 
 
