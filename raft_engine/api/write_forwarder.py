@@ -28,6 +28,7 @@ from raft_engine.errors import (
     TransportError,
     refused,
 )
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import NO_SPACE_RESULT, ForwardedReply, ForwardingConnection
 from raft_engine.types.log_id import LogId
@@ -72,7 +73,12 @@ class WriteForwarder(ABC):
     """
 
     def __init__(
-        self, raft: Raft, cluster: Callable[[], tuple[str, str]], tls: NodeTls, no_leader: Callable[[str], RaftError]
+        self,
+        raft: Raft,
+        cluster: Callable[[], tuple[str, str]],
+        tls: NodeTls,
+        addresses: AddressBook,
+        no_leader: Callable[[str], RaftError],
     ) -> None:
         """Create the forwarder.
 
@@ -84,6 +90,7 @@ class WriteForwarder(ABC):
         self.raft = raft
         self._cluster = cluster
         self._tls = tls
+        self._addresses = addresses
         self._no_leader = no_leader
         self._connection: ForwardingConnection | None = None
         self._leader_check: asyncio.TimerHandle | None = None
@@ -160,7 +167,7 @@ class WriteForwarder(ABC):
             TransportError, ForwardToLeader, Overloaded, Rejected: The write was not applied.
             OutcomeUnknown: The write may have been applied.
         """
-        address = _address_of_leader(seen)
+        address = self._address_of_leader(seen)
         if address is None:  # a wiped node hears from the leader before it has the membership again
             detail = f"node {seen.leader} leads, and this node does not know its address yet"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail, seen.leader))
@@ -193,17 +200,18 @@ class WriteForwarder(ABC):
         connection = self._connection
         if connection is None or not connection.is_awaited:
             return
-        if _address_of_leader(outline_of(self.raft)) in {None, connection.address}:  # no other leader is known
+        if self._address_of_leader(outline_of(self.raft)) in {None, connection.address}:  # no other leader is known
             self._leader_check = asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
         else:
             connection.retire(FORMER_LEADER_S)
             self._connection = None
 
-
-def _address_of_leader(seen: Outline | RaftMetrics) -> str | None:
-    """Return the leader's raft address, or None if the leader or its address is unknown."""
-    leader = None if seen.leader is None else seen.membership.membership.nodes.get(seen.leader)
-    return None if leader is None else leader.raft
+    def _address_of_leader(self, seen: Outline | RaftMetrics) -> str | None:
+        """Return the leader's raft address, or None if the leader or its address is unknown."""
+        nodes = seen.membership.membership.nodes
+        if seen.leader is None or seen.leader not in nodes:
+            return None
+        return self._addresses.raft_address(seen.leader, nodes[seen.leader].raft)
 
 
 def _error(reply: ForwardedReply) -> RaftError:

@@ -30,19 +30,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.settings.deployment import here
 from raft_engine.common.system.tasks import wait_set
-from raft_engine.common.system.threads import in_thread
+from raft_engine.common.system.threads import finish_in_thread
 from raft_engine.core.copy_confirmation import Known, Verdict, judge, others_to_tell, voters_to_ask
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.identity import Copied
 from raft_engine.storage.recovery_hints import run_here
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.bootstrap import BootstrapQuery, Recollection
 from raft_engine.types.hard_state import HardState
@@ -70,7 +71,7 @@ class CopiedDirectory:
         boots: The transport's record of the peers' boots, and of the peers that refuse this node.
     """
 
-    def __init__(self, data_dir: DataDir, boots: Boots, ask: Ask) -> None:
+    def __init__(self, data_dir: DataDir, boots: Boots, ask: Ask, addresses: AddressBook) -> None:
         self._data_dir = data_dir
         self._boots = boots
         # The transport asks these two questions in handshakes. A muted node tells no peer to fence itself, and
@@ -78,6 +79,7 @@ class CopiedDirectory:
         boots.is_muted = lambda: bool(self.excluded)
         boots.is_unconfirmed = lambda: data_dir.identity.copied is not Copied.NO
         self._ask = ask
+        self._address_book = addresses
         self._waits_for = ""
         """The last `Verdict.waits_for` that was logged. The alarm shows it too."""
         self._contacted_by: set[PeerId] = set()
@@ -156,16 +158,16 @@ class CopiedDirectory:
         raft.exclude(why)
         logger.critical("this node is excluded permanently: %s", why)
         try:
-            await in_thread(self._data_dir.fence, why, superseded_by)
+            await finish_in_thread(self._data_dir.fence, why, superseded_by)
         except RaftError as error:
             raft.fail(error)
 
-    async def confirm(self, raft: Raft, is_running: Callable[[], bool]) -> None:
+    async def confirm(self, raft: Raft) -> None:
         """Ask the other voters until they confirm the state of this copy; then let the engine
         participate.
         """
         begun = asyncio.get_running_loop().time()
-        while is_running():
+        while True:
             verdict = await self._ask_all(raft)
             waited_s = asyncio.get_running_loop().time() - begun
             if verdict.outdated:
@@ -173,10 +175,10 @@ class CopiedDirectory:
                 return
             if self._fenced_as == self.me:  # fenced while the voters were asked; a confirmation would lift that
                 return
-            if verdict.hard_state is not None and is_running():
+            if verdict.hard_state is not None:
                 logger.warning("%s; the other voters have confirmed the copy", self.excluded)
                 await raft.confirm_copy(verdict.hard_state)
-                await in_thread(self._data_dir.confirm_copy)
+                await finish_in_thread(self._data_dir.confirm_copy)
                 return
             # A wait is reported only once it has lasted, and again whenever its reason changes.
             if waited_s > ASK_AGAIN_S and verdict.waits_for != self._waits_for:
@@ -300,7 +302,8 @@ class CopiedDirectory:
             self.me, stored, metrics.last_log, self.configurations(metrics), identity.boots, answers, was_running=was_running
         )
 
-    async def _ask_one(self, peer: PeerId, address: str, claimed_boot: Boot | None) -> Recollection | None:
+    async def _ask_one(self, peer: PeerId, stored: str, claimed_boot: Boot | None) -> Recollection | None:
+        address = self._address_book.raft_address(peer.node_id, stored)
         try:
             reply = await self._ask(address, BootstrapQuery(self._data_dir.identity.cluster, self.me, claimed_boot))
         except RaftError:

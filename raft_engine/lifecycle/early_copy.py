@@ -170,7 +170,8 @@ class EarlyCopy:
             raise SnapshotDeferred("this node follows no leader")
         identity = member.identity
         hello = CopyHello(WIRE_VERSION, identity.cluster, identity.cluster_id, identity.node_id, identity.incarnation, index)
-        with closing(await CopyStream.dialed(member.raft_address_of(leader, nodes[leader]), member.tls, leader)) as stream:
+        address = member.addresses.raft_address(leader, nodes[leader].raft)
+        with closing(await CopyStream.dialed(address, member.tls, leader)) as stream:
             size_bytes = await stream.ask(hello)
             self._progress = replace(self._progress, size_bytes=size_bytes)
             await self._disk.call(partial(self._file.begin, size_bytes))

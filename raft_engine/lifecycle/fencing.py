@@ -23,6 +23,7 @@ from raft_engine.lifecycle.copied_directory import CopiedDirectory
 from raft_engine.lifecycle.known_starts import KnownStarts
 from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.types.bootstrap import BootstrapReply
 from raft_engine.types.ids import Boot, PeerId
 from raft_engine.types.metrics import Alarm
@@ -42,7 +43,9 @@ class Fencing:
         replaced: The clusters that this one has replaced.
     """
 
-    def __init__(self, data_dir: DataDir, tasks: Tasks, ask: Ask, engine: Callable[[], Raft | None]) -> None:
+    def __init__(
+        self, data_dir: DataDir, tasks: Tasks, ask: Ask, addresses: AddressBook, engine: Callable[[], Raft | None]
+    ) -> None:
         self._data_dir = data_dir
         self._tasks = tasks
         self._engine = engine
@@ -52,7 +55,7 @@ class Fencing:
         self._starts = KnownStarts(data_dir, tasks.start)
         self.boots = self._starts.boots
         self.boots.on_refused = self._on_refused
-        self.copy = CopiedDirectory(data_dir, self.boots, ask)
+        self.copy = CopiedDirectory(data_dir, self.boots, ask, addresses)
         self.replaced = ReplacedClusters(data_dir, tasks.start, self._on_superseded)
 
     def alarms(self) -> tuple[Alarm, ...]:
@@ -75,7 +78,7 @@ class Fencing:
     async def confirm_copy(self, raft: Raft) -> None:
         """Let the engine of a copied directory take part once the other voters have confirmed its state."""
         with suppress(RaftError):  # the engine has ended; the next start asks again
-            await self.copy.confirm(raft, lambda: self._engine() is raft)
+            await self.copy.confirm(raft)
 
     async def recollect(self, reply: BootstrapReply, asker: PeerId, claims: Boot | None) -> BootstrapReply:
         """Add to a reply what the engine knows of `asker`, and whether it admits the asker. That needs a running engine.

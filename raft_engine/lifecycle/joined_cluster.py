@@ -9,7 +9,7 @@ from contextlib import suppress
 import msgspec
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.system.threads import in_thread
+from raft_engine.common.system.threads import finish_in_thread
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.first_members import LATER_S
 from raft_engine.storage.directory.data_dir import DataDir
@@ -38,15 +38,15 @@ class JoinedCluster:
         if cluster_id and not self._data_dir.identity.cluster_id:
             self._reported_ids[peer.node_id] = cluster_id
 
-    async def adopt_id(self, raft: Raft, is_running: Callable[[], bool]) -> None:
+    async def adopt_id(self, raft: Raft) -> None:
         """Wait until a leader has added this node, and store the id of its cluster."""
         with suppress(RaftError):
-            while is_running() and not self._data_dir.identity.cluster_id:
+            while not self._data_dir.identity.cluster_id:
                 version = raft.version
                 if cluster_id := self._id_of_leader(raft.metrics()):
                     async with self._lock:
                         joined = msgspec.structs.replace(self._data_dir.identity, cluster_id=cluster_id)
-                        await in_thread(self._data_dir.save_identity, joined)
+                        await finish_in_thread(self._data_dir.save_identity, joined)
                     self._on_joined()
                     return
                 await raft.wait_change(version, LATER_S)

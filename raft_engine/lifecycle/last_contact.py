@@ -14,12 +14,13 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.system.threads import in_thread
+from raft_engine.common.system.threads import finish_in_thread
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.last_contact import Contact, save_contact
 from raft_engine.storage.files import Files
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.types.bootstrap import BootstrapQuery
 from raft_engine.types.ids import PeerId, Term
 from raft_engine.types.log_id import LogId
@@ -33,27 +34,20 @@ node that is lost soon after its start also has a record.
 logger = logging.getLogger("raft_engine.node")
 
 
-async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:
-    """Write a record every few seconds, until the engine ends."""
-    over = asyncio.create_task(raft.wait_over())
-    pause_s = FIRST_S
-    try:
-        while True:
-            done, _pending = await asyncio.wait([over], timeout=pause_s)
-            if done:
-                return
-            pause_s = EVERY_S
-            try:
-                contact = await _contact(raft, data_dir, ask)
-                if contact is not None:
-                    await in_thread(save_contact, data_dir.path, contact, Files())
-            except (RaftError, OSError) as error:
-                logger.debug("the time of the last contact with the cluster could not be saved: %s", error)
-    finally:
-        over.cancel()
+async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask, addresses: AddressBook) -> None:
+    """Write a record every few seconds, until the call is cancelled."""
+    await asyncio.sleep(FIRST_S)
+    while True:
+        try:
+            contact = await _contact(raft, data_dir, ask, addresses)
+            if contact is not None:
+                await finish_in_thread(save_contact, data_dir.path, contact, Files())
+        except (RaftError, OSError) as error:
+            logger.debug("the time of the last contact with the cluster could not be saved: %s", error)
+        await asyncio.sleep(EVERY_S)
 
 
-async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
+async def _contact(raft: Raft, data_dir: DataDir, ask: Ask, addresses: AddressBook) -> Contact | None:
     """Return a record of when this node held every acknowledged write, or None if that cannot be shown now."""
     own = raft.metrics()
     now = Files().utc_now()
@@ -62,10 +56,11 @@ async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
     if own.state is ServerState.LEADER:
         at = _last_quorum_answer(own, now)
         return None if at is None else Contact(_text(at), own.leader, own.term, own.last_log)
-    address = own.membership.membership.nodes.get(own.leader)
-    if address is None:
+    stored = own.membership.membership.nodes.get(own.leader)
+    if stored is None:
         return None
-    leaders_last = await _catch_up_with_leader(raft, data_dir, ask, address.raft, own.term)
+    address = addresses.raft_address(own.leader, stored.raft)
+    leaders_last = await _catch_up_with_leader(raft, data_dir, ask, address, own.term)
     return None if leaders_last is None else Contact(_text(now), own.leader, own.term, leaders_last)
 
 

@@ -10,7 +10,7 @@ import logging
 from typing import Final
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.system.threads import in_thread
+from raft_engine.common.system.threads import finish_in_thread, in_thread
 from raft_engine.errors import RaftError
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.snapshot_files import SnapshotFiles
@@ -23,22 +23,16 @@ logger = logging.getLogger("raft_engine.node")
 
 
 async def replace_lost_snapshots(raft: Raft, data_dir: DataDir, snapshots: SnapshotFiles) -> None:
-    """Watch the newest snapshot until the engine ends."""
-    over = asyncio.create_task(raft.wait_over())
+    """Watch the newest snapshot until the call is cancelled."""
     pause_s = LOOK_S
-    try:
-        while True:
-            done, _ = await asyncio.wait([over], timeout=pause_s)
-            if done:
-                return
-            if not await in_thread(snapshots.is_newest_missing):
-                pause_s = LOOK_S
-                continue
-            try:
-                await in_thread(data_dir.check_in_place)  # write nothing into a directory that was emptied
-                logger.warning("the newest snapshot is missing from %s, so the node builds another", snapshots.directory)
-                await raft.trigger.snapshot(wait_s=PAUSE_MAX_S)
-            except RaftError:
-                pause_s = min(2 * pause_s, PAUSE_MAX_S)
-    finally:
-        over.cancel()
+    while True:
+        await asyncio.sleep(pause_s)
+        if not await in_thread(snapshots.is_newest_missing):
+            pause_s = LOOK_S
+            continue
+        try:
+            await finish_in_thread(data_dir.check_in_place)  # write nothing into a directory that was emptied
+            logger.warning("the newest snapshot is missing from %s, so the node builds another", snapshots.directory)
+            await raft.trigger.snapshot(wait_s=PAUSE_MAX_S)
+        except RaftError:
+            pause_s = min(2 * pause_s, PAUSE_MAX_S)

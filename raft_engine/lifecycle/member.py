@@ -31,7 +31,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from dataclasses import KW_ONLY, dataclass, field
 
 import msgspec
@@ -40,7 +40,7 @@ from raft_engine.api.backup import ClusterNames
 from raft_engine.api.raft import Raft
 from raft_engine.common.system.cleanup import on_error
 from raft_engine.common.system.tasks import Tasks
-from raft_engine.common.system.threads import in_thread
+from raft_engine.common.system.threads import finish_in_thread, in_thread
 from raft_engine.config import Config
 from raft_engine.core.quorum import has_quorum
 from raft_engine.errors import Damaged, RaftError, StorageFailed, WouldLose
@@ -64,6 +64,7 @@ from raft_engine.storage.directory.new_cluster import join_cluster
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity, bootstrap_state, new_incarnation
 from raft_engine.storage.interface import StateMachine
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.copy_stream import CopySource
 from raft_engine.transport.credentials import NodeTls
@@ -144,8 +145,7 @@ class Member:
 
         # Connections to peers.
         self.kind = KindGuard(self.data_dir)
-        self._moved: dict[NodeId, str] = {}
-        """Raft addresses that override the configuration; shared with the transport."""
+        self.addresses = AddressBook()
         self._connected_peers: Callable[[], set[PeerId]] = set
         """Returns the peers that the engine is connected to: an empty set before the first start."""
         self._stopped_status = StoppedStatus(self._new_status_transport)
@@ -160,7 +160,7 @@ class Member:
             kind=self.kind,
             restart_engine=self._replace_blank_engine,
         )
-        self._fencing = Fencing(self.data_dir, self._tasks, self.forming.ask, lambda: self.raft)
+        self._fencing = Fencing(self.data_dir, self._tasks, self.forming.ask, self.addresses, lambda: self.raft)
         self._older_members = OlderMembers(self._tasks, lambda: self.raft, self.ask_status)
         self._joined = JoinedCluster(self.data_dir, self._lock, on_joined=self._fencing.replaced.store)
 
@@ -474,8 +474,7 @@ class Member:
         """Open the stores, and start an engine on them."""
         await self._fencing.name_boot_once()
         await self.forming.look_for_data_elsewhere()
-        moved = await in_thread(read_moved, self.data_dir.path, Files())
-        self._moved = {node_id: address.raft for node_id, address in moved.items()}
+        self.addresses.moved = await in_thread(read_moved, self.data_dir.path, Files())
         await in_thread(self._open_stores)
         try:
             transport = self._new_transport()
@@ -503,16 +502,12 @@ class Member:
         self._stopped.error = None
         self._end_retries()
         self.started(raft)
-        self._start_tasks(raft, moved)
+        self._start_tasks(raft)
 
     async def _open_state_machine(self) -> StateMachine:
         if not self.makes_in_thread:
             return self.make_state_machine()
-        opening = asyncio.ensure_future(in_thread(self.make_state_machine))
-        try:
-            return await asyncio.shield(opening)
-        finally:
-            await asyncio.wait([opening])  # a cancelled start must not close the stores under the thread
+        return await finish_in_thread(self.make_state_machine)
 
     def _new_transport(self) -> TcpTransport:
         return TcpTransport(
@@ -530,7 +525,7 @@ class Member:
             copies=self.copies,
             tls=self.tls,
             dual_stack=self.dual_stack,
-            moved=self._moved,
+            addresses=self.addresses,
             backoff_min_ms=self.config.reconnect_backoff_min_ms,
             backoff_max_ms=self.config.reconnect_backoff_max_ms,
         )
@@ -547,24 +542,26 @@ class Member:
             status_only=True,
         )
 
-    def _start_tasks(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
-        """Start the work that goes on beside a new engine."""
-        self._tasks.start(self._watch(raft))
-        self._tasks.start(self._watch_directory(raft))
-        self._tasks.start(replace_lost_snapshots(raft, self.data_dir, self.data_dir.snapshots))
-        if moved:
-            self._tasks.start(self._commit_moved_addresses(raft, moved))
-        self._tasks.start(note_contacts(raft, self.data_dir, self.forming.ask))
+    def _start_tasks(self, raft: Raft) -> None:
+        """Start the work that goes on beside a new engine. All of it but `_watch` is cancelled when that engine ends."""
+        beside = Tasks()
+        beside.start(self._watch_directory(raft))
+        beside.start(replace_lost_snapshots(raft, self.data_dir, self.data_dir.snapshots))
+        beside.start(note_contacts(raft, self.data_dir, self.forming.ask, self.addresses))
+        if self.addresses.moved:
+            beside.start(self._commit_moved_addresses(raft))
         if not self.identity.cluster_id:
-            self._tasks.start(self._joined.adopt_id(raft, lambda: self.raft is raft))
+            beside.start(self._joined.adopt_id(raft))
         if self.identity.copied and not self.identity.fenced:
-            self._tasks.start(self._fencing.confirm_copy(raft))
+            beside.start(self._fencing.confirm_copy(raft))
+        self._tasks.start(beside.cancel_after(raft.wait_over()))
+        self._tasks.start(self._watch(raft))
 
-    async def _commit_moved_addresses(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
+    async def _commit_moved_addresses(self, raft: Raft) -> None:
         with contextlib.suppress(RaftError):  # if the engine ends, the next start continues this work
-            await commit_new_addresses(raft, moved)
-            self._moved.clear()  # a later move is recorded only in the configuration
-            await in_thread(write_moved, self.data_dir.path, {}, Files())
+            await commit_new_addresses(raft, self.addresses.moved)
+            self.addresses.moved = {}  # a later move is recorded only in the configuration
+            await finish_in_thread(write_moved, self.data_dir.path, {}, Files())
 
     def _other_voters(self) -> dict[PeerId, str]:
         """Return the raft addresses of the other voters in the newest stored configuration."""
@@ -634,17 +631,12 @@ class Member:
 
     async def _watch_directory(self, raft: Raft) -> None:
         """End the engine when its directory is gone: writes to its open files would be lost."""
-        over = asyncio.create_task(raft.wait_over())
         try:
             while True:
-                done, _pending = await asyncio.wait([over], timeout=DIRECTORY_LOOK_S)
-                if over in done:
-                    return
-                await in_thread(self.data_dir.check_in_place)
+                await asyncio.sleep(DIRECTORY_LOOK_S)
+                await finish_in_thread(self.data_dir.check_in_place)
         except RaftError as error:
             raft.fail(error)
-        finally:
-            over.cancel()
 
     # -- starts that no caller waits for -----------------------------------------------------------
 
@@ -722,17 +714,13 @@ class Member:
         self._joined.note_hello(peer, hello.cluster_id)
         self._older_members.note_hello(peer.node_id, hello.release)
 
-    def raft_address_of(self, node_id: NodeId, address: NodeAddress) -> str:
-        """Return where a member listens. That may differ from its `address` in the configuration."""
-        return self._moved.get(node_id, address.raft)
-
     async def ask_status(self, node_id: NodeId, address: NodeAddress, digest_at: int | None = None) -> bytes:
         """Return the status of another member as JSON or, with `digest_at`, its digest at that index.
 
         Raises:
             TransportError: The member does not answer in time.
         """
-        raft_address = self.raft_address_of(node_id, address)
+        raft_address = self.addresses.raft_address(node_id, address.raft)
         hello = StatusHello(
             version=WIRE_VERSION,
             cluster=self.identity.cluster,

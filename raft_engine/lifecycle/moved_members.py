@@ -23,9 +23,6 @@ async def commit_new_addresses(raft: Raft, moved: Mapping[NodeId, NodeAddress]) 
     """Return when the newest configuration has all new addresses, and is committed.
 
     While this node leads, it proposes the change itself. A moved node that is no longer a member is ignored.
-
-    Raises:
-        Fatal: The engine must stop.
     """
     while True:
         version = raft.version

@@ -88,7 +88,9 @@ class KeyValueHost(Host):
             own_space = OwnSpace(raft, node.store, node.data_dir, node.config.reserve_bytes)
             node.reserve = Reserve(raft, node.store, own_space, node.member.ask_status)
             self._tasks.start(node.reserve.run(), "raft-reserve")
-        node.forwarder = KeyForwarder(raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls, node.reserve)
+        node.forwarder = KeyForwarder(
+            raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls, node.member.addresses, node.reserve
+        )
         self._tasks.start(Expirer(raft, node.store, node.expiry).run(), "raft-expiry")
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:

@@ -10,6 +10,7 @@ from raft_engine.api.raft import Raft
 from raft_engine.api.write_forwarder import RETRY_S, Attempt, WriteForwarder
 from raft_engine.errors import ForwardToLeader, NotAdmitted, OutcomeUnknown, Overloaded, RaftError, Refused, Stopped
 from raft_engine.service.local_results import UNKNOWN, LocalResults
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.metrics import Outline, RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
@@ -29,6 +30,7 @@ class Forwarder(WriteForwarder):
         cluster: Callable[[], tuple[str, str]],
         results: LocalResults,
         tls: NodeTls,
+        addresses: AddressBook,
         *,
         is_closed: Callable[[], bool],
         no_leader: Callable[[str], RaftError],
@@ -41,7 +43,7 @@ class Forwarder(WriteForwarder):
             is_closed: Returns whether no other engine will start on this node.
             is_being_admitted: Returns whether this empty node will be admitted without an operator.
         """
-        super().__init__(raft, cluster, tls, no_leader)
+        super().__init__(raft, cluster, tls, addresses, no_leader)
         self.results = results
         self.is_closed = is_closed
         self.is_being_admitted = is_being_admitted

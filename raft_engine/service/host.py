@@ -187,6 +187,7 @@ class ApplicationHost(Host):
             lambda: (node.cluster, node.cluster_id),
             self._results,
             node.tls,
+            node.member.addresses,
             is_closed=lambda: handle.is_closed,
             no_leader=handle.no_leader,
             is_being_admitted=lambda: node.member.forming.first.is_being_admitted(node.config.bootstrap or {}),

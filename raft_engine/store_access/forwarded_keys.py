@@ -30,6 +30,7 @@ from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed, decode
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.store_access.reserve import Reserve
 from raft_engine.store_access.store_reads import check_can_apply
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import EncodedResult, ForwardingRefusedError
 from raft_engine.types.metrics import Outline, RaftMetrics
@@ -54,9 +55,15 @@ class KeyForwarder(WriteForwarder):
     """
 
     def __init__(
-        self, raft: Raft, store: KeyValueStore, cluster: Callable[[], tuple[str, str]], tls: NodeTls, reserve: Reserve | None
+        self,
+        raft: Raft,
+        store: KeyValueStore,
+        cluster: Callable[[], tuple[str, str]],
+        tls: NodeTls,
+        addresses: AddressBook,
+        reserve: Reserve | None,
     ) -> None:
-        super().__init__(raft, cluster, tls, no_leader=_no_leader)
+        super().__init__(raft, cluster, tls, addresses, no_leader=_no_leader)
         self._store = store
         self._reserve = reserve
 

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import ClassVar, Final
 
 from raft_engine.errors import TransportError
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.transport.bootstrap import introduce
 from raft_engine.transport.codec import FrameReader, FrameWriter
 from raft_engine.transport.connection import Connection
@@ -35,7 +36,7 @@ from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.transport.reporting import LogOnce, Reporter
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.entry import Entry
-from raft_engine.types.ids import Boot, NodeId, PeerId
+from raft_engine.types.ids import Boot, PeerId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.messages import RESPONSES, AppendRequest, Message
 
@@ -56,7 +57,7 @@ class TcpTransport:
         forwarded: Carries out writes that other nodes forward. With None, such writes are refused.
         status: Returns the status of this node for other members.
         copies: Sends an early copy to a member that will be rebuilt. With None, such requests are refused.
-        moved: The addresses of nodes that are not where the configuration says.
+        addresses: Knows the nodes that are not where the configuration says.
         kind: Refuses peers that run another kind of state machine.
         status_only: Close all connections but those that ask for the status.
         dual_stack: Whether `[::]` also accepts IPv4. With None, it does not.
@@ -78,7 +79,7 @@ class TcpTransport:
         forwarded: Submit | None = None,
         status: StatusSource | None = None,
         copies: CopySource | None = None,
-        moved: Mapping[NodeId, str] | None = None,
+        addresses: AddressBook | None = None,
         tls: NodeTls | None = None,
         kind: KindCheck | None = None,
         status_only: bool = False,
@@ -99,7 +100,7 @@ class TcpTransport:
             cluster, get_cluster_id, me, boots or Boots(), self._succession.replaces, tls or NodeTls(), kind
         )
         self._on_hello = on_hello
-        self._moved = moved or {}
+        self._addresses = addresses or AddressBook()
         self._backoff = Backoff(backoff_min_ms, backoff_max_ms)
         self._queue_bytes_max = queue_bytes_max
         self._log = LogOnce()
@@ -146,7 +147,7 @@ class TcpTransport:
         Until `set_peers` names members, this node dials these addresses to check that a connecting process
         is the member that it claims to be (see `rollback_detection`).
         """
-        addresses = {peer: self._moved.get(peer.node_id, address) for peer, address in addresses.items()}
+        addresses = {peer: self._addresses.raft_address(peer.node_id, address) for peer, address in addresses.items()}
         self._introduction_addresses = addresses
 
         async def one(peer: PeerId, address: str) -> None:
@@ -174,7 +175,11 @@ class TcpTransport:
         incarnations of this node are left out, because they have this node's own address.
         """
         me = self._identity.me.node_id
-        wanted = {peer: self._moved.get(peer.node_id, address.raft) for peer, address in peers.items() if peer.node_id != me}
+        wanted = {
+            peer: self._addresses.raft_address(peer.node_id, address.raft)
+            for peer, address in peers.items()
+            if peer.node_id != me
+        }
         self._identity.boots.members_are_at(wanted)
         outdated = [peer for peer, (link, _) in self._links.items() if wanted.get(peer) != link.address]
         for peer in outdated:

@@ -14,6 +14,7 @@ from raft_engine.core.copy_confirmation import Verdict
 from raft_engine.lifecycle.copied_directory import CopiedDirectory
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.vote import Vote
 from tests.lifecycle.trio import Trio
@@ -137,7 +138,7 @@ async def test_an_older_copy_that_was_refused_stays_fenced_however_often_it_is_s
 
 async def test_a_copy_that_is_fenced_while_it_asks_the_voters_stays_excluded(tmp_path, monkeypatch):
     with closing(started(tmp_path / "n1")) as data_dir:
-        copy = CopiedDirectory(data_dir, Mock(), AsyncMock())
+        copy = CopiedDirectory(data_dir, Mock(), AsyncMock(), AddressBook())
         engine = Mock(confirm_copy=AsyncMock())
 
         async def confirm_after_a_fence(raft):
@@ -146,6 +147,6 @@ async def test_a_copy_that_is_fenced_while_it_asks_the_voters_stays_excluded(tmp
 
         monkeypatch.setattr(data_dir, "fence", Mock())  # as if the thread had not stored the fence yet
         monkeypatch.setattr(copy, "_ask_all", confirm_after_a_fence)
-        await copy.confirm(engine, lambda: True)
+        await copy.confirm(engine)
         engine.exclude.assert_called_once()
         engine.confirm_copy.assert_not_called()

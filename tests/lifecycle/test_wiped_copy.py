@@ -12,6 +12,7 @@ from raft_engine.lifecycle.copied_directory import CopiedDirectory
 from raft_engine.lifecycle.known_starts import KnownStarts
 from raft_engine.storage.identity import Copied
 from raft_engine.testing.storage_cases.given import log_id
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.types.bootstrap import Recollection
 from raft_engine.types.ids import Boot, PeerId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, NodeAddress, StoredMembership, uniform
@@ -45,12 +46,12 @@ async def test_the_copy_is_confirmed_by_the_present_voters(tmp_path, is_initial)
             node_id, incarnation = others.get(address, (0, ""))
             return SimpleNamespace(node_id=node_id, incarnation=incarnation, recollection=answer)
 
-        confirmed, turns = [], iter([True, True, False])
+        confirmed = []
 
         async def confirm_copy(hard_state):
             confirmed.append(hard_state.recovery.until)
 
         seen = RaftMetrics(me, ServerState.LEARNER, 1, Vote(1, 2, committed=True))
-        copy = CopiedDirectory(data_dir, KnownStarts(data_dir, None).boots, ask)
-        await copy.confirm(SimpleNamespace(metrics=lambda: seen, confirm_copy=confirm_copy), turns.__next__)
+        copy = CopiedDirectory(data_dir, KnownStarts(data_dir, None).boots, ask, AddressBook())
+        await copy.confirm(SimpleNamespace(metrics=lambda: seen, confirm_copy=confirm_copy))
         assert (confirmed, copy.excluded) == ([log_id(2, 20)], "")

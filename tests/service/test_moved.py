@@ -4,6 +4,8 @@ raft_engine/lifecycle/moved_members.py.
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -49,8 +51,8 @@ async def test_address_is_kept_until_it_has_replaced_an_uncommitted_one():
     raft.change_membership.assert_awaited_once_with(set_addresses=right)
 
 
-@pytest.mark.slow
-async def test_a_cluster_whose_members_all_moved_at_once_finds_itself_again(tmp_path, capsys):
+async def moved_cluster(tmp_path, *, is_copied=False):
+    """Return a stopped cluster whose members all have new addresses."""
     services = Services(tmp_path)
     await services.start()
     await (await services.leader()).client_write(b"5")
@@ -62,7 +64,26 @@ async def test_a_cluster_whose_members_all_moved_at_once_finds_itself_again(tmp_
     }
     words = [f"{node_id}={address.raft},{address.management}" for node_id, address in services.members.items()]
     for node_id in services.members:
-        assert 0 == main(["set-address", "--directory", str(tmp_path / str(node_id)), *words])
+        directory = tmp_path / str(node_id)
+        if is_copied:
+            shutil.copytree(directory.rename(tmp_path / f"original-{node_id}"), directory)
+        assert 0 == main(["set-address", "--directory", str(directory), *words])
+    return services
+
+
+@pytest.mark.slow
+async def test_a_moved_node_without_a_leader_shuts_down(tmp_path):
+    services = await moved_cluster(tmp_path)
+    await services.start(1)
+    async with asyncio.timeout(120):
+        await services.stop()
+    assert (tmp_path / "1" / NAME).exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_copied", [False, True])
+async def test_a_cluster_whose_members_all_moved_at_once_finds_itself_again(tmp_path, capsys, is_copied):
+    services = await moved_cluster(tmp_path, is_copied=is_copied)
     assert "do the same on every node" in capsys.readouterr().err
     await services.start()
     leader = await services.leader()

@@ -123,6 +123,15 @@ async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwar
     return await loop.run_in_executor(_workers[loop], lambda: context.run(function, *args, **kwargs))
 
 
+async def finish_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Do what `in_thread` does, but let a cancellation wait for the call, so that its files are not released under it."""
+    work = asyncio.ensure_future(in_thread(function, *args, **kwargs))
+    try:
+        return await asyncio.shield(work)
+    finally:
+        await asyncio.wait([work])
+
+
 def release_threads() -> None:
     """Let the threads of `in_thread` end after their work. A later call starts new threads."""
     if workers := _workers.pop(asyncio.get_running_loop(), None):

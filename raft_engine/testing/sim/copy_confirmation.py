@@ -27,6 +27,7 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.sim.faults import Faults
 from raft_engine.testing.sim.handshake import Process
 from raft_engine.testing.sim.network import SimNetwork
+from raft_engine.transport.address_book import AddressBook
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest, Recollection
 from raft_engine.types.ids import Boot, NodeId, PeerId
@@ -87,7 +88,7 @@ class Confirming:
     """Excludes one simulated process while its directory may lack acknowledged data."""
 
     def __init__(self, node: ConfirmingNode, data_dir: DataDir, boots: Boots) -> None:
-        self.directory = CopiedDirectory(data_dir, boots, _never_called)
+        self.directory = CopiedDirectory(data_dir, boots, _never_called, AddressBook())
         self.since = node.simulation.now
         """When this process started."""
         self.needs_a_person = False
