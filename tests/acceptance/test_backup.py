@@ -103,15 +103,12 @@ def test_the_one_try_of_timeout_0_waits_until_the_backup_is_made(shared: Cluster
 
 
 @pytest.mark.slow
-def test_a_resumed_backup_says_that_it_lacks_later_writes(shared: Cluster, tmp_path: Path):
+def test_an_interrupted_backup_starts_over_after_a_write(shared: Cluster, tmp_path: Path):
     shared.put("early", b"v")
     node = shared.leader()  # a follower may still hold the backup of another test
     made = node.post("/v1/backup", {}, wait="50s").json()
     (tmp_path / "x.part").write_bytes(node.client.get(f"/v1/backup/{made['id']}").content[:-10])
     shared.put("late", b"v")
-    resumed = shared.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json")
-    assert (resumed.data["resumed"], resumed.data["up_to_date"]) == (True, False)
-    assert "may lack writes" in resumed.stdout  # among the warnings
     again = shared.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json").data
     assert (again["resumed"], again["up_to_date"], "late" in contents(tmp_path / "x")) == (False, True, True)
 

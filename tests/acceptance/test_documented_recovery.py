@@ -26,8 +26,8 @@ DAMAGED = "Every copy is damaged"
 SAVE, MAX_AGE, OBJECT_STORE = "Save a backup", "Notice when backups stop", "Use an object store"
 EXAMPLE = "orders-20261218T140007Z-18204.raftbackup"
 AWS = """#!/bin/sh
-# aws s3 cp FROM TO, with a file as the bucket
-if [ "$3" = - ]; then cat >bucket; else cat bucket; fi
+# aws s3 cp FROM TO, with files as the objects
+if [ "$3" = - ]; then cat >"object-${4##*/}"; else cat "object-${3##*/}"; fi
 """
 
 
@@ -107,9 +107,9 @@ def test_backups(lived_in: LivedIn):
             page.next()
         with reading(lived_in, "backups.md", OBJECT_STORE) as page:
             page.next()
-            page.next()
     recorded = json.loads(lived_in[1].read("raftctl/backup"))
-    assert lived_in.raftctl("backup", "verify", "bucket", "-o", "json").data["sha256"] in json.dumps(recorded)
+    (dated,) = lived_in.directory.glob("object-orders-2*Z.raftbackup")
+    assert lived_in.raftctl("backup", "verify", dated.name, "-o", "json").data["sha256"] in json.dumps(recorded)
 
 
 def test_restore_keys(lived_in: LivedIn):

@@ -30,6 +30,7 @@ from raftctl.actions.backups.backup_target import Target, UnfinishedFile, delete
 from raftctl.actions.backups.last_backup import now, record_and_revision
 from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.error_codes import Trait
@@ -84,7 +85,6 @@ class Saved(NamedTuple):
         others: For each other cluster with this name, the number of its backups in the directory.
         damaged: The backups in the directory that turned out to be damaged.
         resumed: Whether an earlier command began the download.
-        up_to_date: Whether the backup holds every write that was acknowledged before this command.
     """
 
     node: int
@@ -95,7 +95,6 @@ class Saved(NamedTuple):
     others: dict[str, int]
     damaged: list[Path]
     resumed: bool
-    up_to_date: bool
 
     @property
     def data(self) -> dict[str, Any]:
@@ -104,7 +103,7 @@ class Saved(NamedTuple):
             "path": str(self.path),
             "recorded": self.recording.is_recorded,
             "resumed": self.resumed,
-            "up_to_date": self.up_to_date,
+            "up_to_date": self.summary.about.current,
             "damaged": [str(path) for path in self.damaged],
             "removed": [str(path) for path in self.removed],
             "others": [{"cluster_id": cluster_id, "backups": count} for cluster_id, count in self.others.items()],
@@ -226,8 +225,6 @@ class Saver:
         download = self._download(target, observed)
         self._free_on_node(download.source)
         about = download.summary.about
-        # A resumed backup was made before this command, so it lacks any entry that was written since.
-        has_every_entry = not download.is_resumed or _covers_log_of_leader(about, observed)
         recording = record(self._session, download.summary, str(download.path.absolute()))
         to_delete = [] if recording.failure else plan.removed
         removed, others = self._prune(target, about, download.path, plan, to_delete)
@@ -240,7 +237,6 @@ class Saver:
             others=others,
             damaged=target.damaged,
             resumed=download.is_resumed,
-            up_to_date=about.current and has_every_entry,
         )
 
     def _download(self, target: Target, observed: Observation) -> _Download:
@@ -327,7 +323,12 @@ class Saver:
         is_of_cluster = observed.view is not None and observed.view.cluster_id == about.cluster_id
         if not is_of_cluster or observed.status(about.node_id) is None:
             return None
-        return self._source_if_kept(about, size)
+        source = self._source_if_kept(about, size)
+        if source is not None and not _has_every_write(about, observed):
+            self._session.output.note("the interrupted backup may lack later writes; starting over")
+            self._free_on_node(source)  # the node makes no other backup while it serves this one
+            return None
+        return source
 
     def _source_if_kept(self, about: BackupDescription, size: int) -> Source | None:
         """Ask again for the last of `size` downloaded bytes, and return the source if the node still has that byte.
@@ -427,9 +428,9 @@ class Saver:
                 message = f"node {source.node} failed during the download ({error.message}); {_UNUSABLE_OUTPUT}"
                 raise CtlError("unreachable", message, hint="repeat the command") from error
             self._free_on_node(source)
-            if error.code == "out_of_time":  # its own hint is to resume, which needs a file
+            if error.code == "out_of_time":
                 message = f"{error.message}; {_UNUSABLE_OUTPUT}"
-                raise CtlError(error.code, message, hint="repeat the command with a longer --timeout") from error
+                raise CtlError(error.code, message, hint=error.hint) from error
             raise
         self._free_on_node(source)
         return source.node, source.about, summary.sha256
@@ -634,10 +635,18 @@ class Saver:
         self._session.changes.seen()
 
 
-def _covers_log_of_leader(about: BackupDescription, observed: Observation) -> bool:
-    """Return whether a leader was observed, and the backup reaches the last index of its log."""
-    leader = observed.leader
-    return leader is not None and index_of(leader.last_log) <= about.last_log_id.index
+def _has_every_write(about: BackupDescription, observed: Observation) -> bool:
+    """Return whether a backup holds every write that was acknowledged before the poll.
+
+    That is certain if the logs of a quorum end within the backup. The leader's word is not enough, as it may be deposed.
+    """
+    without_later_entry = {
+        status.node_id
+        for status in observed.of_members
+        if observed.is_up(status.node_id) and index_of(status.last_log) <= about.last_log_id.index
+    }
+    configs = observed.membership.configs
+    return bool(configs) and all(len(without_later_entry.intersection(one)) >= majority(len(one)) for one in configs)
 
 
 def _is_at_end(offset: int, latest_report: Source | BackupPart) -> bool:
@@ -648,7 +657,7 @@ def _is_at_end(offset: int, latest_report: Source | BackupPart) -> bool:
 def _download_timed_out(fetched_bytes: int, latest_report: Source | BackupPart) -> CtlError:
     total = f"{latest_report.size_bytes}" if latest_report.sha256 else f"about {latest_report.size_bytes}"
     message = f"{fetched_bytes} of {total} bytes were fetched before the timeout"
-    return CtlError("out_of_time", message, hint="repeat the command to resume the download")
+    return CtlError("out_of_time", message, hint="repeat the command with a longer --timeout")
 
 
 def _read_back(file: UnfinishedFile, sha256: str) -> None:

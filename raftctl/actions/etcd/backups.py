@@ -93,7 +93,6 @@ class SnapshotSaver(Saver):
             others=others,
             damaged=target.damaged,
             resumed=False,
-            up_to_date=True,
         )
 
     def _warn_if_older(self, target: Target, about: BackupDescription) -> None:

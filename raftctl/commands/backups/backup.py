@@ -103,7 +103,7 @@ def save(
     """Save a backup of the cluster and verify it.
 
     The backup holds every write that was acknowledged before it started. After an interruption, run the
-    command again to resume.
+    command again. It resumes if nothing was written since.
 
     Exit codes: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make a
     backup, 7 timed out, 10 saved but not recorded, 11 no quorum, 14 the backup is damaged or lacks keys.
@@ -204,11 +204,6 @@ def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
 
 def _save_to_file(session: Session, kind: _Kind, saver: Saver, destination: Target, plan: SavePlan) -> None:
     saved = saver.to_file(destination, plan)
-    if saved.resumed and not saved.up_to_date:
-        session.output.warn(
-            "an interrupted backup was resumed, so it may lack writes made since it started",
-            "for a new backup, repeat the command",
-        )
     if saved.recording.failure:
         consequence = ", so no older backup was deleted" if plan.keep.is_limited and not saved.removed else ""
         session.output.warn(f"the backup is saved, but not recorded in the cluster{consequence}: {saved.recording.failure}")

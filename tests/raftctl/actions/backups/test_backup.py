@@ -32,7 +32,7 @@ from raftctl.commands.observe import doctor
 from raftctl.errors import CtlError
 from tests.messages import mentions
 from tests.raftctl.backups import KEYS, backup_of
-from tests.raftctl.fake_cluster import problem
+from tests.raftctl.fake_cluster import log_id, problem
 from tests.storage.golden.make_backup import DESCRIPTION
 
 
@@ -401,7 +401,7 @@ def test_a_backup_is_asked_for_again_after_a_change_of_leader(cluster, raftctl, 
     raftctl(f"backup save {tmp_path}/new --node 2", code=12)
 
 
-def test_only_a_download_to_a_file_is_said_to_resume_after_a_timeout(cluster, raftctl, clock, tmp_path, monkeypatch):
+def test_a_download_that_times_out_asks_for_more_time(cluster, raftctl, clock, tmp_path, monkeypatch):
     data = backup_of(KEYS)
 
     def hang_after_first_part(_client, _node, _backup_id, begin, _count, **_options):
@@ -421,11 +421,10 @@ def test_only_a_download_to_a_file_is_said_to_resume_after_a_timeout(cluster, ra
     assert of_pipe["code"] == "out_of_time"
     assert mentions(of_pipe["message"], len(data) - 100, "not a usable backup")
     assert "--timeout" in of_pipe["hint"]
-    assert "resume" not in of_pipe["hint"]
 
     of_file = raftctl(f"backup save {tmp_path}/new --timeout 20s -o json", code=7).error
     assert of_file["code"] == "out_of_time"
-    assert "resume" in of_file["hint"]
+    assert "--timeout" in of_file["hint"]
 
 
 @pytest.mark.parametrize(
@@ -518,6 +517,8 @@ def served(cluster, clock, monkeypatch):
     """A backup on node 1. The first requests for it fail with the codes in `failures`, each after ten seconds."""
     data = backup_of(KEYS, id="7", node_id=1, cluster_id=cluster.nodes[1]["cluster_id"])
     backup = SimpleNamespace(data=data, failures=[], freed=[])
+    for status in cluster.nodes.values():
+        status["last_log"] = log_id(len(KEYS))
 
     def send_part(_client, _node, _backup_id, begin, count, **_options):
         if backup.failures:
@@ -540,6 +541,15 @@ def test_a_download_is_resumed_unless_the_node_or_its_backup_is_gone(raftctl, se
     served.failures += failures
     assert raftctl(f"backup save {tmp_path}/x -o json").data["resumed"] == is_resumed
     assert (tmp_path / "x").read_bytes() == served.data
+
+
+@pytest.mark.parametrize(("ahead", "is_resumed"), [([1], True), ([1, 2], False), ([2, 3], False)])
+def test_a_download_starts_over_if_a_quorum_may_have_a_later_write(raftctl, cluster, served, tmp_path, ahead, is_resumed):
+    (tmp_path / "x.part").write_bytes(served.data[:-100])
+    for node in ahead:
+        cluster.nodes[node]["last_log"] = log_id(len(KEYS) + 1)
+    assert raftctl(f"backup save {tmp_path}/x -o json").data["resumed"] == is_resumed
+    assert len(served.freed) == (1 if is_resumed else 2)
 
 
 @pytest.mark.slow
