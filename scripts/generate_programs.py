@@ -39,7 +39,7 @@ _WHAT_TO_DO: Final = {
     ExitCode.NOT_OBSERVED: "Check `raftctl status` before you repeat the command.",
     ExitCode.UNDONE: "Remove the cause that the message names, and start again.",
     ExitCode.ATTENTION: "Run `raftctl runs show RUN`, which says what is left to do. After `lock`, check what its command has left unfinished.",
-    ExitCode.DEGRADED: "Run `raftctl doctor`. After `--all`, the result lists the nodes that are not done.",
+    ExitCode.DEGRADED: "Read the warnings, and run `raftctl doctor`. After `--all`, the result lists the nodes that are not done.",
     ExitCode.NO_QUORUM: "Retry. If the code stays, run `raftctl doctor`.",
     ExitCode.AUTH: "Check your token or certificate, and [its role](security.md#tokens-and-roles).",
     ExitCode.NOT_FOUND: "Check the name or the id.",

@@ -14,7 +14,9 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
-ENCODING_CAUSE: Final = "the likely cause is that snapshot() gives different bytes for equal states, as pickle and sets do"
+ENCODING_CAUSE: Final = (
+    "either the data differs, or snapshot() gives different bytes for equal states, as pickle and sets do"
+)
 SUPPLY_DIGEST: Final = (
     "to compare the data itself, derive the state machine from SuppliesDigest: docs/embedding.md#comparing-states"
 )

@@ -105,7 +105,9 @@ class DigestReply(msgspec.Struct, frozen=True, omit_defaults=True):
     by_quick_hash: bool = False
 
     def is_comparable(self, other: DigestReply) -> bool:
-        """Return whether different digests would mean different data, and not merely different programs."""
+        """Return whether different digests would mean different data, and not merely different programs or algorithms."""
+        if self.algorithm != other.algorithm:
+            return False
         is_either_unknown = not self.program or not other.program
         return is_either_unknown or self.program == other.program
 

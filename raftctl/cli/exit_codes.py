@@ -17,7 +17,7 @@ EXIT_CODES: Final = {
     ExitCode.NOT_OBSERVED: "the effect was not observed, usually because `--timeout` expired; the change may still happen",
     ExitCode.UNDONE: "a runbook failed and was rolled back",
     ExitCode.ATTENTION: "a runbook failed and needs attention, or `lock` lost its lock",
-    ExitCode.DEGRADED: "the cluster is degraded",
+    ExitCode.DEGRADED: "the cluster is degraded, or the result is incomplete or not verified",
     ExitCode.NO_QUORUM: "no quorum, or no leader",
     ExitCode.AUTH: "not authorised",
     ExitCode.NOT_FOUND: "no such node, key or run",

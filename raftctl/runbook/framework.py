@@ -323,6 +323,10 @@ class Runbook(abc.ABC):
         when = "" if run.is_abort_refused else "once the cause is fixed"
         return Advice(see("status"), run.how_to_continue(way_back=way_back, when=when))
 
+    def lacks_proof(self) -> bool:
+        """Return whether a finished run could not prove that the data it has rebuilt is right. The exit code is then 10."""
+        return False
+
     @abc.abstractmethod
     def receipt(self, run: Run) -> Facts:
         """Return the results of a finished run."""
@@ -547,6 +551,7 @@ class Run:
             at=ClusterClock(self.client).now(),
             took_over=state.took_over,
             repaired=runbook.node if counts_as_repair else None,
+            lacks_proof=outcome == "done" and runbook.lacks_proof(),
         )
         remember(self.session, entry)
 

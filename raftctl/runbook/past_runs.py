@@ -24,7 +24,7 @@ import msgspec
 from raft_engine.common.run_record import PAST_RUNS_KEY
 from raftctl.client.interface import find_key
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ExitCode
 from raftctl.runbook.journal import RunFile, read_runs, unfinished_runs
 from raftctl.runbook.lock import ClusterClock
 from raftctl.session import Session
@@ -42,6 +42,7 @@ class PastRun(msgspec.Struct, frozen=True, kw_only=True):
         at: When the entry was written, by the clocks of the cluster.
         took_over: The unfinished runs whose work this run has taken over.
         repaired: The node that the run began to rebuild because the node was faulty.
+        lacks_proof: As `Runbook.lacks_proof`.
     """
 
     run: str
@@ -52,6 +53,12 @@ class PastRun(msgspec.Struct, frozen=True, kw_only=True):
     at: dt.datetime
     took_over: Sequence[str] = ()
     repaired: int | None = None
+    lacks_proof: bool = False
+
+    @property
+    def exit_code(self) -> ExitCode:
+        """The exit code of a command whose work this run has done."""
+        return ExitCode.DEGRADED if self.lacks_proof else ExitCode.DONE
 
     def __str__(self) -> str:
         return printable(f"run {self.run} ({self.operator})")

@@ -80,6 +80,7 @@ class _Ending(NamedTuple):
 
     outcome: str
     message: str
+    exit_code: int = ExitCode.DONE
 
 
 # -- start -----------------------------------------------------------------------------------------
@@ -176,6 +177,7 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
             case Course.NOTHING:
                 if not is_dry_run:
                     _release_lock_of(session, dead.observed, run_id)
+                session.exit_code = next(one.exit_code for one in dead.past if one.run == run_id)
                 _show_unchanged(session, runbook, dead.observed.cluster, run_id, why)
             case Course.RESUME if is_dry_run:
                 _attach_to_run(session, run_id)
@@ -244,7 +246,7 @@ def _close_taken_over(dead: DeadRuns) -> None:
 
 def _ending_by(successor: PastRun, run_id: str) -> _Ending:
     outcome = _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER
-    return _Ending(outcome, successor.what_became_of(run_id))
+    return _Ending(outcome, successor.what_became_of(run_id), successor.exit_code)
 
 
 def _release_lock_of(session: Session, observed: Observation, finished_run: str) -> None:
@@ -485,7 +487,7 @@ def _end_journal(run_id: str, ending: _Ending) -> None:
         journal, file = Journal.reopen(run_id)
         with closing(journal):
             if file.outcome in RESUMABLE:
-                journal.write("run_ended", outcome=ending.outcome, exit_code=0, message=ending.message)
+                journal.write("run_ended", outcome=ending.outcome, exit_code=ending.exit_code, message=ending.message)
 
 
 def _settled_plan(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> Planned:
@@ -687,7 +689,9 @@ def _execute(run: Run, journal: Journal, lock: ClusterLock) -> None:
         run.forward()
         signals.ignore_all()
         run.remember("done")
-        run.write("run_ended", outcome="done", exit_code=0, receipt=run.runbook.receipt(run))
+        if run.runbook.lacks_proof():
+            run.session.exit_code = ExitCode.DEGRADED
+        run.write("run_ended", outcome="done", exit_code=int(run.session.exit_code), receipt=run.runbook.receipt(run))
     _deliver_receipt(run.session, run.runbook, journal)
 
 
@@ -709,6 +713,8 @@ def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: st
     """Print the result of a command whose work another run has done."""
     data = {"command": runbook.name, "cluster": cluster, "node": runbook.node, "outcome": "done", "changed": False}
     view = [printable(f"{why[:1].upper()}{why[1:]}. Nothing is left to do.")]
+    if session.exit_code == ExitCode.DEGRADED:
+        session.output.warn("that run could not prove that the data is equal", see("verify digest"))
     session.output.show("receipt", data | fields_of_result(run_id) | {"message": why}, view, names=[run_id])
 
 
@@ -869,7 +875,7 @@ def _continue_run(session: Session, run_id: str, *, is_abort: bool, typed: Runbo
         run = Run(session, runbook, progress, _overrides(session, file), journal, lock)
         _check_steps(run, file)
         if (ending := _ending_elsewhere(run, observed)) is not None:
-            journal.write("run_ended", outcome=ending.outcome, exit_code=0, message=ending.message)
+            journal.write("run_ended", outcome=ending.outcome, exit_code=ending.exit_code, message=ending.message)
             lock.release_for_dead_process()
             _report_ended(session, runbook, journal, find_run(run_id), undo=is_abort)
             return
@@ -954,7 +960,9 @@ def _report_ended(session: Session, runbook: Runbook, journal: Journal, file: Ru
     if undo:
         message = f"there is nothing to roll back: run {file.run_id} has already ended ({file.outcome})"
         _show_undone(session, journal, message, changed=False)
-    elif file.outcome == "done":
+        return
+    session.exit_code = file.records[-1]["exit_code"]
+    if file.outcome == "done":
         session.output.note(f"run {file.run_id} has already finished, with this result:")
         _deliver_receipt(session, runbook, journal, is_new=False)
     else:

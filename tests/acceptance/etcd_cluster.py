@@ -21,9 +21,11 @@ from typing import Any, Self
 import grpc
 import pytest
 
+from raftctl.client.etcd import etcd_client
 from raftctl.client.etcd.messages import Status, members_of, status_of
 from raftctl.client.etcd.protobuf import encode
 from raftctl.client.listening import accepts_connections
+from raftctl.runbook.journal import Journal
 from tests.acceptance import forked
 from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.default_config import as_default
@@ -74,6 +76,21 @@ def environment(folder: Path) -> dict[str, str]:
     # A status poll waits only 1 s by default. A longer limit than this one would slow the tests with a silent member.
     kept |= {"RAFTCTL_REQUEST_TIMEOUT": "5s", "ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
     return kept | as_default(folder / "config.toml") | {"RAFTCTL_STATE": str(folder / "state"), "COLUMNS": "200"}
+
+
+def _spoil_last_comparison() -> None:
+    """Give each hash of the step `prove` another basis, as if the members had compacted differently."""
+    basis_of, write = etcd_client._basis_of, Journal.write
+
+    def spoilt(reply):
+        return basis_of(reply)._replace(compacted_at=id(reply))
+
+    def write_and_spoil(journal, event, /, **fields):
+        if fields.get("step") == "prove":
+            etcd_client._basis_of = spoilt
+        return write(journal, event, **fields)
+
+    Journal.write = write_and_spoil
 
 
 class EtcdCluster:
@@ -229,6 +246,15 @@ class EtcdCluster:
 
     def data(self, *words: str) -> Any:
         return json.loads(self.done("-o", "json", *words))["data"]
+
+    def finish_unproved(self, *words: str) -> None:
+        """Run a runbook whose last comparison gets hashes that are not comparable, and check that it finishes."""
+        result = forked.run(["-o", "json", *words], environment(self.folder), _spoil_last_comparison)
+        assert result.returncode == 10, result
+        document = json.loads(result.stdout)
+        assert "raftctl verify digest" in str(document["warnings"])
+        assert [document["data"][field] for field in ("outcome", "retry", "hash")] == ["done", False, None]
+        assert "same data" not in self.raftctl("runs", "resume", document["data"]["run"]).stdout
 
     def fix(self) -> list[str]:
         """Run `doctor --fix`, and return the commands of its fixes, which must all succeed.

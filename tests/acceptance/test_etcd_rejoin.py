@@ -14,6 +14,7 @@ from typing import Self
 import httpx
 import pytest
 
+from raft_engine.common.run_record import LOCK_KEY
 from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.etcd_cluster import YES, EtcdCluster, needs_etcd, needs_etcdctl
 
@@ -92,6 +93,12 @@ def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
     cluster.done("runs", "resume", journal.stem)
     assert cluster.data("verify", "digest")["equal"] is True
     assert cluster.data("status")["failure_tolerance"] == 1
+
+
+def test_a_rebuild_without_comparable_hashes_finishes_with_10(cluster: EtcdCluster):
+    cluster.finish_unproved("rejoin-node", "2", *YES)
+    assert not cluster.etcdctl("get", LOCK_KEY, everywhere=True).stdout
+    assert cluster.data("verify", "digest")["equal"] is True
 
 
 def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(cluster: EtcdCluster):

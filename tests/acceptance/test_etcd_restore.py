@@ -85,6 +85,9 @@ def test_a_snapshot_replaces_the_data_and_the_revision_never_goes_back(tmp_path:
         assert keys(cluster) == ["key-1", "key-2"]
         assert cluster.data("verify", "digest")["equal"] is True
 
+        cluster.finish_unproved(*restore, *YES)
+        assert keys(cluster) == ["key-1"]
+
 
 def test_a_survivor_goes_on_alone_and_a_replaced_run_changes_nothing(tmp_path: Path):
     with EtcdCluster(tmp_path, program=CURRENT) as cluster:

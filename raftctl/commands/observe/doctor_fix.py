@@ -125,7 +125,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         fixes.append(fix)
         time_to_settle = Deadline(_SETTLE_S)  # the next diagnosis counts towards this time
         latest = diagnose()
-        if fix.exit_code == ExitCode.DONE:
+        if fix.error is None:
             latest = wait_to_settle(latest, time_to_settle)
     return _healing(latest, fixes)
 

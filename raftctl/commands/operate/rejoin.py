@@ -45,7 +45,7 @@ def rejoin_node(
     """Wipe a node's data and rebuild it from the other nodes.
 
     It also brings back a node that lost its data, and compares the result with the leader. Repeat the command
-    to resume it. It needs the admin role.
+    to resume it. It needs the admin role. The exit code is 10 if the rebuild has finished, but its data is not verified.
     """
     with reporting(session):
         if session.settings.engine is Engine.ETCD:

@@ -232,6 +232,9 @@ class FinishRecovery(Runbook):
                 return str(proof)
         return f"the data is equal on {len(proofs) + 1} nodes"
 
+    def lacks_proof(self) -> bool:
+        return not all(proof.equal for proof in self.state.proofs.values())
+
     def _nodes_to_compare(self, run: Run) -> list[int]:
         """Return the nodes to compare with the leader: every named node, and every voter that is up."""
         observed = run.client.observe()

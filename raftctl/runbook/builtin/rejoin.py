@@ -193,6 +193,9 @@ class Rebuild(Runbook):
         self.state.proof = prove_equal(run, self._target)
         return str(self.state.proof)
 
+    def lacks_proof(self) -> bool:
+        return self.state.proof is None or not self.state.proof.equal
+
     def _last_steps(self) -> list[Step]:
         """Return the proof and the clean-up. A run that is resumed after its proof repeats the proof."""
 

@@ -243,6 +243,9 @@ class ReplaceNode(Runbook):
         self.state.proof = prove_equal(run, self.params.new)
         return str(self.state.proof)
 
+    def lacks_proof(self) -> bool:
+        return self.state.proof is None or not self.state.proof.equal
+
     def _raise_if_replaced(self, run: Run) -> None:
         """Undo the step `replace`: if the voters have not changed, there is nothing to do, and otherwise it is too late."""
         if reason := self.why_no_undo(run):

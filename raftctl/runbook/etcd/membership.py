@@ -7,13 +7,13 @@ of members the client keeps (`listed_members`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final
 
 import msgspec
 
 from raftctl.actions.reports.digest_comparison import WAIT_S_MAX, check_allowed
-from raftctl.advice import Command, see
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.rebuild import addition_rules, rebuild_rules, removal_rules
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.findings import Finding, LockHolder
@@ -46,7 +46,7 @@ class ExchangeState(EtcdState, kw_only=True):
 
     Attributes:
         peer_urls: All peer URLs of the new member, if there are more than `peer_url`.
-        hash: The hash of the data of all members at the end of the run.
+        hash: The hash of the data of all members at the end of the run; None if it could not be compared.
     """
 
     old_id: str = ""
@@ -245,21 +245,33 @@ def catch_up(run: Run, state: ExchangeState, limit: Limit) -> tuple[int, int | N
     return node, observed.lag(node)
 
 
-def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:
+def prove_equal(run: Run, needed: Collection[int]) -> tuple[str | None, str]:
     """Compare the data of all members, and return the hash of the data and a summary.
 
+    The hash is None if a member in `needed` could not be compared with another member. A sole voter needs no comparison.
+
     Raises:
-        CtlError: `digest_mismatch` if the data differs; `needs_attention` if there were too few hashes, or if
-            a member in `needed` sent no hash.
+        CtlError: `digest_mismatch` if the data differs; `needs_attention` if a member in `needed` does not work.
     """
     observed = run.client.observe(full_timeout_for=ALL_NODES)
     replies = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)
     check_allowed(replies)
     hashes = {node: reply.digest for node, reply in replies.items() if isinstance(reply, DigestReply)}
-    hashes_min = 2 if len(observed.membership.voters) > 1 else 1
-    if len(hashes) < hashes_min or any(node not in hashes for node in needed):
-        raise CtlError("needs_attention", "too few members returned a hash to compare the data", hint=see("status"))
-    digest, *others = set(hashes.values())
-    if others:
+    if len(set(hashes.values())) > 1:
         raise CtlError("digest_mismatch", f"the members have different data: {hashes}", hint=Command("verify digest"))
-    return digest, f"the data is equal on {counted(len(hashes), 'member')} (hash {digest})"
+    not_comparable = {
+        node for node, reply in replies.items() if isinstance(reply, CtlError) and reply.code == "digest_not_available"
+    }
+    if failed := sorted({*needed} - hashes.keys() - not_comparable):
+        raise CtlError("needs_attention", f"{node_list(failed)} returned no hash to compare the data", hint=see("status"))
+    if hashes.keys() >= {*needed} and len(hashes) >= min(2, len(observed.membership.voters)):
+        (digest,) = set(hashes.values())
+        return digest, f"the data is equal on {counted(len(hashes), 'member')} (hash {digest})"
+    why = "the members' hashes are of different revisions or compactions" if not_comparable else "no other member has a hash"
+    run.output.warn(f"the data is not verified, because {why}", Advice("to compare it later", Command("verify digest")))
+    return None, f"not proved: {why}"
+
+
+def said_of_data(receipt: Mapping[str, Any]) -> str:
+    """Return the end of a receipt's sentence about a new member."""
+    return "and has the same data as the other members" if receipt["hash"] else "but its data is not verified"

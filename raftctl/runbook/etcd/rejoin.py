@@ -393,6 +393,9 @@ class EtcdRejoin(Runbook):
         self.state.hash, summary = membership.prove_equal(run, [self.node])
         return summary
 
+    def lacks_proof(self) -> bool:
+        return self.state.hash is None
+
     def _driver(self, run: Run) -> MemberDriver:
         if self._known_driver is None:
             machine = Machine.of(self.state, self.node, self.params.driver, self.state.location)
@@ -404,7 +407,7 @@ class EtcdRejoin(Runbook):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         return [
-            f"Node {data['node']} ({data['name']}) of cluster {data['cluster']} is rebuilt, and has the same data as the other members.",
+            f"Node {data['node']} ({data['name']}) of cluster {data['cluster']} is rebuilt, {membership.said_of_data(data)}.",
             Detail(f"  id:        {data['new_id']} (was {data['old_id']})"),
             f"  snapshot:  {data['backup']}",
             f"  note:      {KEPT_SNAPSHOT}",

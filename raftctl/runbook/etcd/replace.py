@@ -158,13 +158,16 @@ class EtcdReplace(Runbook):
         self.state.hash, summary = membership.prove_equal(run, [self.state.new_node or 0])
         return summary
 
+    def lacks_proof(self) -> bool:
+        return self.state.hash is None
+
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         return {name: getattr(self.state, name) for name in ("name", "new_node", "old_id", "new_id", "hash")}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         new = f"Node {data['new_node']} ({data['name']})"
         old = f"node {data['node']} of cluster {data['cluster']}"
-        return [f"{new} has replaced {old}, and has the same data as the other members."]
+        return [f"{new} has replaced {old}, {membership.said_of_data(data)}."]
 
 
 def _certificates_rule(session: Session, state: EtcdReplaceState) -> Finding:

@@ -404,6 +404,9 @@ class EtcdRestore(Runbook):
         _clean_up(run)
         return summary
 
+    def lacks_proof(self) -> bool:
+        return self.state.hash is None
+
     def _switch_to_new_cluster(self, run: Run) -> None:
         """Make the context, and this command's client, expect the new cluster."""
         member_urls = [member.client_urls[0] for member in self.params.members.values()]
@@ -711,8 +714,9 @@ class EtcdRestore(Runbook):
             clients = "need no restart, because their watches end and they reload their keys"
         else:
             clients = "RESTART ALL OF THEM: the revision went back"
+        compared = "All members have the same data" if data["hash"] else "Their data is not verified"
         lines: list[Part] = [
-            f"Cluster {data['cluster']} is restored on {node_list(data['nodes'])}. All members have the same data.",
+            f"Cluster {data['cluster']} is restored on {node_list(data['nodes'])}. {compared}.",
             f"  id:        {data['cluster_id']}",
             f"  revision:  {data['revision']}, with the keys of revision {data['snapshot_revision']}",
             f"  clients:   {clients}",

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, hashes_own_snapshot
-from raftctl.advice import Advice, Command, Labelled, see
+from raftctl.advice import Advice, Command, Hint, Labelled, see
 from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -50,7 +50,7 @@ class Proof(msgspec.Struct, frozen=True):
     outcomes, and only the first proves anything, because equal states may have different digests in the others:
 
     - `equal`: Both nodes had this digest.
-    - Not `equal`, and not `comparable`: The nodes run different programs.
+    - Not `equal`, and not `comparable`: The nodes report different programs or algorithms.
     - Not `equal`, but `comparable`: An application encodes its own snapshots.
     """
 
@@ -72,10 +72,15 @@ class Proof(msgspec.Struct, frozen=True):
 
 def no_proof(proof: Mapping[str, Any]) -> Labelled:
     """Return what a receipt shows in place of a proof that is not `equal`."""
+    why, remedy = _why_not_proved(proof)
+    return Labelled("  proof:     ", Advice(f"none, because {why}", remedy))
+
+
+def _why_not_proved(proof: Mapping[str, Any]) -> tuple[str, Hint]:
+    """Return why a proof is not `equal`, and what to do about that."""
     if proof.get("comparable", True):
-        return Labelled("  proof:     ", Advice(f"none, because the snapshots differ; {ENCODING_CAUSE}", SUPPLY_DIGEST))
-    why = f"none, because node {proof['compared_with']} runs a different version"
-    return Labelled("  proof:     ", Advice(why, "once all nodes run the same version", Command("verify digest")))
+        return f"the snapshots differ; {ENCODING_CAUSE}", SUPPLY_DIGEST
+    return f"node {proof['compared_with']} runs a different version", Advice("after the upgrade", Command("verify digest"))
 
 
 def prove_equal(run: Run, target: int) -> Proof:
@@ -93,8 +98,9 @@ def prove_equal(run: Run, target: int) -> Proof:
     # The digest of an installed database may date from before the resume.
     first_attempt = _compare_at_marker if was_resumed else _compare_installed
     proof = _compare_with_retries(run, target, first_attempt)
-    if not proof.comparable:
-        run.output.warn(f"the data of node {target} could not be compared with that of node {proof.compared_with}")
+    if not proof.equal:
+        why, remedy = _why_not_proved(msgspec.structs.asdict(proof))
+        run.output.warn(f"the data of node {target} is not verified, because {why}", remedy)
     return proof
 
 
@@ -188,10 +194,10 @@ def _compare_digests(digests: dict[int, DigestReply], target: int, other: int, l
     proof = Proof(of_other.index, of_other.digest, of_other.algorithm, leader=leader, compared_with=other)
     if of_other.digest == of_target.digest:
         return proof
-    if hashes_own_snapshot(of_other.program) or hashes_own_snapshot(of_target.program):
-        return msgspec.structs.replace(proof, equal=False)
     if not of_other.is_comparable(of_target):
         return msgspec.structs.replace(proof, equal=False, comparable=False)
+    if hashes_own_snapshot(of_other.program) or hashes_own_snapshot(of_target.program):
+        return msgspec.structs.replace(proof, equal=False)
     message = (
         f"at entry {of_other.index} node {target} has the digest {of_target.digest[:16]}…, "
         f"but node {other} has {of_other.digest[:16]}…"

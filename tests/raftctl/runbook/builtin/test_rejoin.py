@@ -378,27 +378,29 @@ def test_unequal_digests_are_14_and_the_node_is_named(cluster, raftctl):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("leaders", ["", "Orders/0123456789ab", "Orders/0123456789ab/snapshot"])
+@pytest.mark.parametrize("leaders", ["", "Orders/0123456789ab/snapshot"])
 def test_other_bytes_in_a_snapshot_neither_fail_nor_prove_a_rejoin(cluster, raftctl, leaders):
     for node, digest, program in ((1, "ab", leaders), (3, "cd", "Orders/0123456789ab/snapshot")):
         reply = {"index": 101, "digest": digest * 32, "program": program}
         cluster.answers_later("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
-    out = raftctl(LINE).out
+    out = raftctl(LINE, code=10).out
     assert ("SuppliesDigest" in out, "data equals" in out) == (True, False)
 
 
 @pytest.mark.slow
-def test_the_digest_of_another_program_is_no_mismatch(cluster, raftctl):
+@pytest.mark.parametrize("field", ["program", "algorithm"])
+def test_a_digest_of_another_kind_finishes_the_run_without_a_proof(cluster, raftctl, field):
     for node, digest in ((1, "ab"), (3, "cd")):
-        reply = {"index": 101, "digest": digest * 32, "program": f"version {node}"}
+        reply = {"index": 101, "digest": digest * 32, field: f"version {node}"}
         cluster.answers_later("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
-    done = raftctl(f"{LINE} -o json")
+    done = raftctl(f"{LINE} -o json", code=10)
+    assert (done.data["outcome"], done.data["retry"]) == ("done", False)
     assert (done.data["proof"]["equal"], done.data["proof"]["comparable"], len(done.document["warnings"])) == (
         False,
         False,
         1,
     )
-    assert "raftctl verify digest" in raftctl(f"runs resume {done.data['run']}").out
+    assert "raftctl verify digest" in raftctl(f"runs resume {done.data['run']}", code=10).out
     assert WELL == cluster.state_of(3)
 
 
