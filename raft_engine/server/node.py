@@ -34,6 +34,7 @@ from raft_engine.server.address_warnings import address_warnings
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import CertificateWatch, load_in_thread
 from raft_engine.server.node_config import NodeConfig, settings_by_name, why_not_reached
+from raft_engine.server.outages import Outages
 from raft_engine.server.scrub import Scrub
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.server.token_file import TokenFile
@@ -289,6 +290,8 @@ class Node:
         node._watch_files()
         node._log_start()
         node._watches.append(asyncio.create_task(node._warn_of_addresses(), name="raft-names"))
+        outages = Outages(node.audit.note, config.raft.election_timeout_max_ms)
+        node._watches.append(asyncio.create_task(outages.keep_checking(lambda: node.raft), name="raft-outages"))
         if not starts_engine:
             logger.warning(
                 "the engine is stopped, as requested; rebuild the node (raftctl rejoin-node %d) or start it (POST /v1/node/start-raft)",
