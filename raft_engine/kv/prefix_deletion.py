@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raft_engine.kv.commands import COMMAND_VERSION, DELETE
+from raft_engine.kv.listing import WithoutHistory
 from raft_engine.kv.operator_keys import KEY_PREFIX
 from raft_engine.kv.store import KeyValueStore
 
@@ -46,8 +47,9 @@ class Deletion(NamedTuple):
 
 def next_deletion(store: KeyValueStore, prefix: bytes, after: bytes, revision: int, limit: int) -> Deletion:
     """Return the deletion of at most `limit` keys. The keys of raftctl are left out. This function blocks."""
-    rows, following = store.scan(prefix, after, min(limit, store.changes_max))
     may_match_raftctl_keys = KEY_PREFIX.startswith(prefix) or prefix.startswith(KEY_PREFIX)
+    listing = WithoutHistory(store) if may_match_raftctl_keys else store  # `following` must not name a record
+    rows, following = listing.scan(prefix, after, min(limit, store.changes_max))
     if may_match_raftctl_keys:
         rows = [row for row in rows if not row[0].startswith(KEY_PREFIX)]
     # The tuples have the fields of `WireOperation` (kind, key, value, condition) and of `Command`.

@@ -6,7 +6,7 @@ import time
 
 from raft_engine.common.key_groups import KeyGroup, groups_of
 from raft_engine.kv.blocks import PAGE_BYTES
-from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.listing import Listing
 
 STEP_KEYS = 2500
 """The keys of one read. Other lists wait for such a read, and so do the writes to a store in memory."""
@@ -14,7 +14,7 @@ PAGE_S = 0.25
 """A page ends after this time, so that a slow disk does not outlast the client's timeout."""
 
 
-def usage_page(store: KeyValueStore, prefix: bytes, after: bytes, limit: int) -> tuple[list[KeyGroup], bytes | None]:
+def usage_page(store: Listing, prefix: bytes, after: bytes, limit: int) -> tuple[list[KeyGroup], bytes | None]:
     """Return the groups of up to `limit` keys, and the key after which the next page begins. This function blocks."""
     ends_at = time.monotonic() + PAGE_S
     keys: list[bytes] = []

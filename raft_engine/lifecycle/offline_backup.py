@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine import __version__
+from raft_engine.common.history_keys import HISTORY_PREFIX
 from raft_engine.errors import StorageError
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
@@ -81,7 +82,7 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
             committed = min(state.committed, state.last)
             assert isinstance(store, DiskStore)
             view = store.present_view()
-            keys = view.key_count
+            keys = view.key_count - store.count_with_prefix(HISTORY_PREFIX)
             if not keys:
                 raise no_keys
             membership = _membership(directory, identity, files)

@@ -22,6 +22,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.history_keys import is_listed
 from raft_engine.common.system.tasks import settle
 from raft_engine.kv.recent import Advance, ChangeWindow
 from raft_engine.management.admission import Presence, descriptors_max, polls_max
@@ -45,13 +46,13 @@ WAKES_PER_ROUND: Final = 32
 
 
 class Selection(NamedTuple):
-    """One key, or all keys that begin with `start`."""
+    """One key, or all keys that begin with `start`. It has the records of the history only if it names them."""
 
     start: bytes
     is_prefix: bool
 
     def has(self, key: bytes) -> bool:
-        return key.startswith(self.start) if self.is_prefix else key == self.start
+        return is_listed(key, self.start) if self.is_prefix else key == self.start
 
 
 class Watch:

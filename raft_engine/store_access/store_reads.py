@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.backup_record import RECORD_KEY, decode_record
+from raft_engine.common.history_keys import HISTORY_PREFIX
 from raft_engine.common.run_record import LOCK_KEY, Holder, decode_holder
 from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Damaged, RaftError
@@ -89,7 +90,16 @@ class CountsReader:
 
 def _count(store: KeyValueStore, cluster_id: str, free_bytes: int) -> Counts:
     backed_up_at = _last_backup(store, cluster_id)
-    return Counts(store.key_count, store.data_bytes, _lock(store), store.file_bytes, free_bytes, backed_up_at)
+    return Counts(_listed_keys(store), store.data_bytes, _lock(store), store.file_bytes, free_bytes, backed_up_at)
+
+
+def _listed_keys(store: KeyValueStore) -> int:
+    """Return the number of keys that a list of all keys has."""
+    try:
+        records = store.count_with_prefix(HISTORY_PREFIX)
+    except RaftError:
+        records = 0  # the status itself reports the problem
+    return max(0, store.key_count - records)
 
 
 def _lock(store: KeyValueStore) -> Holder | None:

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.history_keys import is_history
 from raft_engine.kv.commands import KEY_BYTES_MAX, encode_delete, encode_put
 from raft_engine.kv.expiry import encode_expiring_put
 from raft_engine.kv.operator_keys import KEY_PREFIX
@@ -113,6 +114,8 @@ def key_request(  # noqa: C901, PLR0912 (every call counts here)
 
     length = head.content_length
     if method == "GET":
+        if is_operators_key and is_history(key):  # the route checks the role
+            return None
         if length or not head.is_plain or not (head.may_read or _limit_allows(head, Role.READ, key)):
             return None
         return Request(method, key, None, query, head, client, body_at)

@@ -3,7 +3,8 @@
 There is no router and no response object: the path is split by hand, headers are read in one pass,
 and a write costs one future and one timer. Limits and refusals are the same as for other paths.
 The keys below `raftctl/` are the *operators'* keys, such as the cluster lock. Writing one needs the
-role `operate`, and they exist even on a node whose state machine is not the key-value store.
+role `operate`, and they exist even on a node whose state machine is not the key-value store. Reading those
+below `raftctl/history/` needs that role too.
 
 A `repeat_key` is the value of the header Idempotency-Key. Three terms concern conditional writes:
 
@@ -27,6 +28,7 @@ import msgspec
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
 from raft_engine.common import replies
+from raft_engine.common.history_keys import is_history
 from raft_engine.common.system.tasks import settle
 from raft_engine.common.system.threads import in_thread
 from raft_engine.kv.commands import (
@@ -43,6 +45,7 @@ from raft_engine.kv.commands import (
     encode_put,
 )
 from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
+from raft_engine.kv.listing import listing_of
 from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX, is_operators
 from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, Deletion, next_deletion
 from raft_engine.kv.store import KeyValueStore
@@ -173,10 +176,16 @@ class KeyValueRoutes:
 
         # The operators' keys are special in two ways: writing one needs a higher role, and they exist on every node.
         # The path of the collection has an empty key, which is not one of them.
-        if role is Role.WRITE and is_operators(unescape(raw_path[_KEY_AT:], "the key")):
+        reads_history = role is Role.READ and _names_history(scope, route)
+        if reads_history or (role is Role.WRITE and is_operators(unescape(raw_path[_KEY_AT:], "the key"))):
             role = Role.OPERATE
         caller = self._context.admit(scope, role, _reach_of_item if route is ITEM else _reach_of_collection)
-        if not self._context.node.has_store and not is_operators(unescape(raw_path[_KEY_AT:], "the key")):
+        lists_history = reads_history and route is COLLECTION
+        if (
+            not self._context.node.has_store
+            and not lists_history
+            and not is_operators(unescape(raw_path[_KEY_AT:], "the key"))
+        ):
             detail = "this service has its own state machine instead of the key-value store"
             hint = "use the service's own interface" if self._context.node.application is None else _USE_CONNECT
             raise ProblemError("not_supported", detail, hint=hint)
@@ -545,9 +554,10 @@ class KeyValueRoutes:
         def read_page(store: KeyValueStore) -> Reply:
             if packed is not None:
                 return packed_page(store, packed, prefix, after, limit, expiry=expiry, is_limited=caller.limit is not None)
+            listing = listing_of(store, prefix)
             if expiry is not None:
-                return json_reply(page(*expiry.read(store, prefix, after, limit)))
-            return json_reply(page(*store.scan(prefix, after, limit)))
+                return json_reply(page(*expiry.read(listing, prefix, after, limit)))
+            return json_reply(page(*listing.scan(prefix, after, limit)))
 
         async def read() -> Reply:
             await self._until_readable(query)
@@ -674,6 +684,15 @@ def _reach_of_collection(scope: Scope) -> list[bytes]:
         return []  # the keys are in the body, and `_check_and_encode_operations` checks them
     query = read_query(scope["query_string"], DELETE_QUERY if scope["method"] == "DELETE" else LIST_QUERY)
     return [_key_in_query(query, "prefix")]
+
+
+def _names_history(scope: Scope, route: str) -> bool:
+    """Return whether a read asks for records of the history. A malformed read is refused after its client is admitted."""
+    try:
+        [key_or_prefix] = _reach_of_item(scope) if route is ITEM else _reach_of_collection(scope)
+    except ProblemError:
+        return False
+    return is_history(key_or_prefix)
 
 
 def _timeout_s(query: dict[str, bytes]) -> float:

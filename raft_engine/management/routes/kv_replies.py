@@ -13,6 +13,7 @@ from raft_engine.common.system.pacer import Pacer
 from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.expiry import AgeClock
+from raft_engine.kv.listing import Listing, listing_of
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.usage import usage_page
 from raft_engine.management.control import NodeControl
@@ -43,7 +44,7 @@ class ExpiryScan(NamedTuple):
     only_expiring: bool
 
     def read(
-        self, store: KeyValueStore, prefix: bytes, after: bytes, limit: int
+        self, store: Listing, prefix: bytes, after: bytes, limit: int
     ) -> tuple[list[Row], bytes | None, dict[bytes, TtlFields]]:
         """Return the rows, the key after which to continue, and the fields of each expiring row. This method blocks."""
         rows, following, ttls = store.scan_with_expiry(prefix, after, limit, only_expiring=self.only_expiring)
@@ -189,21 +190,22 @@ def packed_page(
     """
     pacer = Pacer()
     applied = store.last_applied
+    listing = listing_of(store, prefix)
     body: dict[str, object] = {"applied": applied.index}
     if content == b"count":
-        body["count"] = store.count_with_prefix(prefix, after)
+        body["count"] = listing.count_with_prefix(prefix, after)
     elif content == b"usage":
-        body["usage"], body["next"] = usage_page(store, prefix, after, limit)
+        body["usage"], body["next"] = usage_page(listing, prefix, after, limit)
     elif content == b"keys":
-        body["keys"], body["next"] = store.scan_keys(prefix, after, limit)
+        body["keys"], body["next"] = listing.scan_keys(prefix, after, limit)
     elif expiry is not None:
-        body["rows"], body["next"], expiring = expiry.read(store, prefix, after, limit)
+        body["rows"], body["next"], expiring = expiry.read(listing, prefix, after, limit)
         body["expiring"] = [{"key": key, **fields} for key, fields in expiring.items()]
         body["limited"] = is_limited
     elif content == b"rows":
-        body["rows"], body["next"] = store.scan_packed(prefix, after, limit)
+        body["rows"], body["next"] = listing.scan_packed(prefix, after, limit)
     else:  # b"revisions"
-        rows, body["next"] = store.scan(prefix, after, limit)
+        rows, body["next"] = listing.scan(prefix, after, limit)
         body["rows"] = [(key, b"", revision) for key, _, revision in rows]
     reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
     # A long listing must leave time for other clients, so `pause` sleeps if the node looks busy. But the listing's own
