@@ -149,6 +149,7 @@ class Session:
         old_output = self.output
         self.output = Output(self.settings)
         self.output.reports_change = old_output.reports_change
+        self.output.holds_result = old_output.holds_result
         self.output.warnings = old_output.warnings
         self.output.withheld_warnings = old_output.withheld_warnings
 
@@ -182,7 +183,7 @@ class Session:
         return self._new_client(self.settings.endpoints, identity)
 
     @property
-    def _has_client(self) -> bool:
+    def has_client(self) -> bool:
         return "client" in self.__dict__  # `cached_property` stores the client there
 
     @property
@@ -368,7 +369,7 @@ class Session:
         if row.etcd is None or row.instead:  # `instead` names what replaces the command on etcd
             raise CtlError("not_supported", f"{self.command} does not work on etcd", hint=instead_on_etcd(self.command))
         settings = self.settings
-        if settings.has_default_endpoint and not self._has_client:
+        if settings.has_default_endpoint and not self.has_client:
             self.output.note(f"there is no context and no endpoint, so this command uses {settings.endpoints[0]}")
         # A member may advertise an http URL. `always` forbids such a URL, so that a login stays encrypted.
         logs_in_over_tls = settings.user is not None and all(url.startswith("https:") for url in endpoints)
@@ -591,7 +592,7 @@ class Session:
             return None
 
     def close(self) -> None:
-        if self._has_client:
+        if self.has_client:
             self.client.close()
 
 

@@ -186,6 +186,9 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
     check_member(observed, to)
 
     def send() -> ActionReply:
+        if allow:  # the permission ends when the node acknowledges a new entry, such as the command's record
+            session.changes.forbids_further_writes = True
+            session.changes.begin(records_first=seen(observed) is None)
         return session.engine.allow_next_revert(to, allow=allow, ttl_s=ttl_s if allow else 0.0, expect=expectation(leader))
 
     def seen(after: Observation) -> str | None:

@@ -18,15 +18,17 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from raft_engine.common.history_keys import HISTORY_PREFIX
 from raftctl.client.addressing import send_to_node, stream_from_node
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.discovery import Discovery
 from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
-from raftctl.client.key_protocol import duration, escaped
+from raftctl.client.key_protocol import duration, escaped, list_path
 from raftctl.client.parallel import ask_each
 from raftctl.client.replies import (
     decoded,
+    key_page,
     not_an_endpoint,
     require_explanation,
     require_success,
@@ -50,6 +52,8 @@ _READ_THAT_NEEDS: Final = {
     "admin": "/v1/settings/compare",
 }
 """For each role, a request that changes nothing and is refused to every lower role."""
+_RECORDS: Final = list_path(HISTORY_PREFIX, None, "stale") + "&limit=5000"
+_RECORD_TIMEOUT: Final = "timeout=1s"
 _DISCARD_WAIT_S: Final = 10.0
 """How long to wait until an early copy is deleted. The node goes on deleting it afterwards."""
 _DISK_WAIT_S: Final = 5.0
@@ -75,6 +79,10 @@ class HttpClusterClient:
     def cluster(self) -> str:
         name, _id = self._nodes.identity.meant or ("", "")
         return name
+
+    @property
+    def last_poll(self) -> Observation | None:
+        return self._nodes.last_poll
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         return self._nodes.observe(full_timeout_for=full_timeout_for)
@@ -323,6 +331,24 @@ class HttpClusterClient:
     def remove_retired(self, node: int, *, cluster: str, retired: str, discard: bool = False) -> models.ActionReply:
         body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired, "discard": discard}
         return self._call(node, "POST", "/v1/node/remove-retired", models.ActionReply, body, wait_s=_PART_WITHIN_S)
+
+    # -- the records of commands -------------------------------------------------------------------
+
+    def records(self, nodes: Sequence[int]) -> Mapping[int, models.KeyPage | CtlError]:
+        """Return each node's own copy of the records, or its error. No quorum is needed."""
+        replies = self._get_each(nodes, f"{_RECORDS}&packed=rows", bytes)
+        return {node: one if isinstance(one, CtlError) else or_error(key_page, one) for node, one in replies.items()}
+
+    def record_revisions(self) -> list[tuple[bytes, bytes, int]]:
+        """Return the leader's rows of the records, without their values."""
+        return key_page(self._call_leader("GET", f"{_RECORDS}&packed=revisions", bytes)).rows
+
+    def put_record(self, key: bytes, record: Mapping[str, object]) -> None:
+        """Write a record. It has no Idempotency-Key, which the store and its snapshots would keep for a long time."""
+        self._call_leader("PUT", f"/v1/kv/{escaped(key)}?{_RECORD_TIMEOUT}", models.WriteReply, record)
+
+    def delete_record(self, key: bytes) -> None:
+        self._call_leader("DELETE", f"/v1/kv/{escaped(key)}?{_RECORD_TIMEOUT}", models.WriteReply)
 
     # -- backups -----------------------------------------------------------------------------------
 

@@ -105,6 +105,7 @@ class Discovery:
 
         `get` returns this error at once, so that later polls do not wait for that home again.
         """
+        self.last_poll: Observation | None = None
         self._leader: int | None = None
         self._must_judge_release = refuses_old_nodes
         """Whether no node's release has been judged yet, although that is required."""
@@ -409,6 +410,7 @@ class Discovery:
         if answering_urls and answering_urls <= self.balancers:
             any_balancer = min(answering_urls)
             self.urls |= {node: any_balancer for node in self._home_by_id if observed.status(node) is None}
+        self.last_poll = observed
         self._leader = observed.leader_id
 
     # -- for requests that no poll precedes ---------------------------------------------------------

@@ -49,10 +49,10 @@ def decoded(reply: Reply, kind: type[T], where: str) -> T:
     return converted(document, kind, where)
 
 
-def key_page(reply: Reply) -> models.KeyPage:
-    """Return the page of keys in a packed reply."""
+def key_page(body: bytes) -> models.KeyPage:
+    """Return the page of keys in the body of a packed reply."""
     try:
-        return msgspec.msgpack.decode(reply.body, type=models.KeyPage)
+        return msgspec.msgpack.decode(body, type=models.KeyPage)
     except msgspec.MsgspecError as error:
         raise not_an_endpoint("the node", str(error)) from error
 

@@ -1,4 +1,4 @@
-"""Keeps track of changes that were sent and whose outcome is unknown, for the message after Ctrl-C.
+"""Keeps track of the changes that a command has sent, for its record and for the message after Ctrl-C.
 
 A runbook is rolled back by Ctrl-C. A single request cannot be taken back once it was sent.
 """
@@ -15,6 +15,7 @@ from http import HTTPStatus
 from typing import Final
 
 from raftctl.advice import Advice, Command
+from raftctl.cluster.command_record import now_text
 from raftctl.cluster.history import ID_SEPARATOR
 from raftctl.errors import CtlError
 from raftctl.text import listed
@@ -31,6 +32,7 @@ prepare work.
 
 The paths are those of raft_engine. `Txn` and `Lease` match the gRPC methods of etcd.
 """
+_RECORD_PATH: Final = "/v1/kv/raftctl%2Fhistory%2F"
 _NODE_TIMEOUT: Final = re.compile(r"[?&]timeout=\w+$")
 """The part of a URL that differs between the attempts of one request."""
 _TYPED_MAX: Final = 400
@@ -41,7 +43,7 @@ class UnconfirmedChanges:
     """The changes that one command has sent, and the texts with which the nodes' audit logs record them.
 
     Args:
-        on_change: Called before each request other than a GET is sent.
+        on_change: Called before each request other than a GET is sent, and before a change on a machine.
 
     Attributes:
         check_with: The command that shows whether the changes took effect.
@@ -51,6 +53,11 @@ class UnconfirmedChanges:
         typed: The command line, which is the audit label for every other change.
         has_changed: Whether a node has accepted a change, or may have.
         has_changed_members: Whether a request to change the membership was answered, whatever the status.
+        invocation_id: The id by which the history groups the requests of this invocation, and finds its record.
+        is_notable: Whether the command has changed more than single keys, or may have, and so needs a record.
+        began_at: When the first such change began.
+        on_begin: Records the command before its first change.
+        forbids_further_writes: Whether a write would undo the command's change.
     """
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
@@ -61,12 +68,30 @@ class UnconfirmedChanges:
         self.typed = ""
         self.has_changed = False
         self.has_changed_members = False
+        self.invocation_id = os.urandom(4).hex()
+        self.is_notable = False
+        self.began_at = ""
+        self.on_begin: Callable[[], None] = lambda: None
+        self.forbids_further_writes = False
 
         self._on_change = on_change
-        self._invocation_id = os.urandom(4).hex()
-        """The id of this invocation, by which the history groups its requests."""
         self._unconfirmed: dict[str, None] = {}
         """The requests with an unknown outcome, as an ordered set."""
+
+    def begin(self, *, records_first: bool) -> None:
+        """Note that a change is about to begin. Only the first call counts."""
+        if self.began_at:
+            return
+        self.began_at = now_text()
+        if records_first:
+            self.on_begin()
+
+    def begin_on_machine(self) -> None:
+        """Note that a change is about to begin which no request shows, such as a command over ssh."""
+        self._on_change()
+        self.has_changed = True
+        self.is_notable = True
+        self.begin(records_first=True)
 
     @contextmanager
     def track(self, method: str, url: str) -> Iterator[Callable[[int], None]]:
@@ -75,12 +100,16 @@ class UnconfirmedChanges:
         The request is unconfirmed until a reply or an error tells its outcome. If an earlier attempt of the same
         request is unconfirmed, the request stays so: a node may refuse the retry and have carried out that attempt.
         """
-        if method == "GET":
+        if method == "GET" or _RECORD_PATH in url:
             yield lambda _status: None
             return
         self._on_change()
         request = f"{method} {_NODE_TIMEOUT.sub('', url)}"
         is_change = not _BOOKKEEPING.search(url)
+        is_ordinary_write = "/v1/kv" in url and not self.command
+        is_notable = is_change and not is_ordinary_write and "/heartbeat" not in url
+        if is_notable:
+            self.begin(records_first=bool(self.run))
         is_retry = request in self._unconfirmed
         self._unconfirmed[request] = None
 
@@ -88,6 +117,7 @@ class UnconfirmedChanges:
             may_take_effect = has_succeeded or not is_known
             if is_change and may_take_effect:
                 self.has_changed = True
+                self.is_notable |= is_notable
             if is_known and not is_retry:
                 self._unconfirmed.pop(request, None)
 
@@ -103,10 +133,13 @@ class UnconfirmedChanges:
             raise
 
     def command_of(self, url: str) -> str:
-        """Return the label of a request in the audit log: `command` for a write of keys, or else `typed` if it is set."""
-        if "/v1/kv" in url or not self.typed:
-            return self.command
-        return f"{self.typed[:_TYPED_MAX]}{ID_SEPARATOR}{self._invocation_id}"
+        """Return the label of a request in the audit log: `command` for a write of keys, or else `typed`.
+
+        The record of a run has a label too. A node then verifies the author of a run that sends no other change.
+        """
+        is_record_of_run = _RECORD_PATH in url and bool(self.run)
+        label = self.command if "/v1/kv" in url and not is_record_of_run else self.typed
+        return label and f"{label[:_TYPED_MAX]}{ID_SEPARATOR}{self.invocation_id}"
 
     def seen(self) -> None:
         """Record that all changes are known to have taken effect."""

@@ -1,4 +1,4 @@
-"""The history of a cluster: the audit logs of its nodes, merged into one list.
+"""The history of a cluster: the records of commands and the audit logs of its nodes, merged into one list.
 
 Every node records the elections and changes of members that it sees; the leader's line is preferred, as it
 has the cause and the exact time. These events are ordered by term and index, whatever the clocks say. An
@@ -7,6 +7,7 @@ time that was recorded; `clock_conflicts` says where those times contradict each
 
 raftctl sends the typed command with each request, followed by an invocation id that is the same for all
 requests of that command, so that the requests become one event. Each request of a runbook's run is an event of its own.
+The command's record has that id too. The record is replicated, but the audit log has the author that a node has verified.
 
 `history` warns if recorded times contradict each other by more than 5 seconds.
 
@@ -24,9 +25,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raftctl.text import are, listed, node_list
+from raft_engine.common.history_keys import HISTORY_PREFIX
+from raftctl.cluster.command_record import RECORDS_KEPT, UNFINISHED, CommandRecord
+from raftctl.text import are, human_seconds, listed, node_list
 
-KINDS: Final = ("election", "members", "action", "start")
+KINDS: Final = ("election", "members", "action", "start", "outage")
 ID_SEPARATOR: Final = " # "
 """Separates a typed command from the id of its invocation."""
 _AGREED: Final = frozenset({"leader_elected", "leader_changed", "membership_committed"})
@@ -96,6 +99,8 @@ class _Line(msgspec.Struct, frozen=True):
     learners_before: list[int] = []
     moved: list[int] = []
     readmitted: list[int] = []
+    member: int = 0
+    silent_ms: int = 0
 
     @property
     def position(self) -> tuple[int, int]:
@@ -105,6 +110,12 @@ class _Line(msgspec.Struct, frozen=True):
     @property
     def is_by_leader(self) -> bool:
         return self.node == self.leader
+
+    @property
+    def invocation(self) -> str:
+        """The id of the command that has sent a request. It is empty if the client sent none."""
+        _typed, separator, invocation = self.command.rpartition(ID_SEPARATOR)
+        return invocation if separator else ""
 
 
 class _Request(NamedTuple):
@@ -118,12 +129,15 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     """One event of the history.
 
     Attributes:
-        at: The time, by the clock of a node.
-        node: The leader, or the node that acted.
+        at: The time, by the clock of a node, or of the operator's machine if it comes from a record.
+        node: The leader, or the node that acted or was silent. It is 0 for a command that only its record shows.
+        verified: Whether `who` is the name of a credential, which a node has verified.
         cause: The cause of an election.
         reason: The reason that the operator gave.
-        outcome: The outcome of an action: `done`, `accepted`, `unfinished`, or the code of the action's
+        outcome: The outcome of an action: `done`, `accepted`, `incomplete`, `unfinished`, or the code of the action's
             error.
+        invocation: The id that a command shares with its steps.
+        recorded: Whether the cluster has a record of the command. If the command has ended, the record gives `ended_at`.
         command: For a step of a run, the command that was typed.
     """
 
@@ -139,6 +153,10 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     term: int | None = None
     index: int | None = None
     command: str | None = None
+    verified: bool = False
+    invocation: str | None = None
+    recorded: bool = False
+    ended_at: str | None = None
 
 
 class ClockConflict(NamedTuple):
@@ -157,15 +175,57 @@ class ClockConflict(NamedTuple):
         )
 
 
-def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
-    """Return the events in the audit logs of several nodes, oldest first, each once."""
+def merged(logs: Iterable[Iterable[Mapping[str, object]]], records: Iterable[CommandRecord] = ()) -> list[Event]:
+    """Return the events in the records and in the audit logs of several nodes, oldest first, each once."""
     lines = _lines_by_time(logs)
     requests = _requests_in(lines)
     in_raft_order = _agreed_events(lines, requests)
-    others = [*map(_action, _by_command(requests)), *_local_events(lines), *_changes_of_access(lines)]
+    actions = _with_records([*map(_action, _by_command(requests))], records, requests)
+    others = [*actions, *_local_events(lines), *_changes_of_access(lines)]
     others.sort(key=lambda event: event.at)
     # Unlike a sort by time, the merge keeps the order of the Raft log even where a wrong clock contradicts it.
     return list(heapq.merge(others, in_raft_order, key=lambda event: event.at))
+
+
+def _with_records(actions: Sequence[Event], records: Iterable[CommandRecord], requests: Sequence[_Request]) -> list[Event]:
+    """Return the actions and the recorded commands. A command that both show is one event, with the audit log's text."""
+    audited = {one.invocation: one for one in actions if one.command is None}
+    authors = {request.begin.invocation: request.begin for request in requests}
+    commands = {}
+    for record in records:
+        event = audited.get(record.invocation) or _recorded_command(record, authors.get(record.invocation))
+        outcome = event.outcome if record.outcome == UNFINISHED else record.outcome
+        commands[record.invocation] = msgspec.structs.replace(
+            event, outcome=outcome, recorded=True, ended_at=record.ended_at or None
+        )
+    return [*commands.values(), *(one for one in actions if one.command is not None or one.invocation not in commands)]
+
+
+def _recorded_command(record: CommandRecord, request: _Line | None) -> Event:
+    """Return the event of a record. `request` is any audited request of the same command."""
+    event = Event(
+        at=record.began_at,
+        kind="action",
+        node=request.node if request else 0,
+        what=record.command,
+        who=record.operator,
+        reason=record.reason or None,
+        run=record.run or None,
+        outcome=record.outcome,
+        invocation=record.invocation,
+    )
+    return _with_operator(event, request)
+
+
+def has_lost_commands(logs: Iterable[Iterable[Mapping[str, object]]], records: Sequence[CommandRecord]) -> bool:
+    """Return whether commands from before the oldest record are known to be missing, or to have been on a lost disk."""
+    if len(records) >= RECORDS_KEPT:
+        return True
+    lines = _lines_by_time(logs)
+    changes_of_members = [line for line in lines if line.event == "membership_committed"]
+    if records:
+        changes_of_members = [line for line in changes_of_members if line.at < records[0].began_at]
+    return any(line.readmitted or {*line.voters_before} - {*line.voters, *line.learners} for line in changes_of_members)
 
 
 def _lines_by_time(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[_Line]:
@@ -335,7 +395,8 @@ def _with_operator(event: Event, request: _Line | None) -> Event:
     if request is None:
         return event
     who = request.who or request.operator or "anonymous"
-    return msgspec.structs.replace(event, who=who, reason=request.reason or None, run=request.run or None)
+    reason = request.reason or None
+    return msgspec.structs.replace(event, who=who, verified=bool(request.who), reason=reason, run=request.run or None)
 
 
 def _election(line: _Line) -> Event:
@@ -367,6 +428,8 @@ def _change_of_members(line: _Line) -> Event:
 
 def _is_noise(begin: _Line, end: _Line | None) -> bool:
     """Whether a request is only a detail of a command, and must not count toward the command's event."""
+    if begin.path.startswith(f"/v1/kv/{HISTORY_PREFIX.decode()}"):
+        return True  # the write of a record only tells who the author is
     if begin.path.startswith("/v1/kv"):
         # A write that was refused in this way has changed nothing, and a command may send it again.
         return end is not None and end.code in {"precondition_failed", "not_leader"}
@@ -388,6 +451,7 @@ def _action(requests: Sequence[_Request]) -> Event:
         what=_action_text(first, served),
         outcome=_overall_outcome(served),
         command=_typed_command(first) if _is_step_of_run(first) else None,
+        invocation=first.invocation or None,
     )
     return _with_operator(event, first)
 
@@ -436,7 +500,7 @@ def _overall_outcome(requests: Iterable[_Request]) -> str:
 
 def _outcome(end: _Line | None) -> str:
     if end is None:
-        return "unfinished"
+        return UNFINISHED
     if end.code:
         return end.code
     return "accepted" if end.status == 202 else "done"
@@ -469,6 +533,12 @@ def _local_events(lines: Iterable[_Line]) -> Iterator[Event]:
     for line in lines:
         if line.event == "started":
             yield Event(at=line.at, kind="start", node=line.node, what=f"node {line.node} started, version {line.version}")
+        elif line.event == "member_silent":
+            what = f"node {line.member} has not answered the leader for {human_seconds(line.silent_ms / 1000)}"
+            yield Event(at=line.at, kind="outage", node=line.member, what=what)
+        elif line.event == "member_back":
+            what = f"node {line.member} answers again, after {human_seconds(line.silent_ms / 1000)}"
+            yield Event(at=line.at, kind="outage", node=line.member, what=what)
         elif line.event == "command":
             what = f"raft-engine {line.command} on stopped node {line.node}"
             yield _with_operator(Event(at=line.at, kind="action", node=line.node, what=what, outcome="done"), line)

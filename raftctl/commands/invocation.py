@@ -78,6 +78,8 @@ class Invocation:
 
     def call(self, path: str, function: Callable[..., None], values: Mapping[str, Any]) -> None:
         """Run the command that has the name `path` in the table of commands."""
+        from raftctl.actions.recording import recorded  # noqa: PLC0415 (as for `session`)
+
         session = self.session
         session.settings.check()
         session.run_nested = self.run_nested
@@ -93,7 +95,7 @@ class Invocation:
                 return list(map(with_node_ids, value))
             return _node_id(session, path, value) if isinstance(value, TypedNode) else value
 
-        with warnings_to(session.output.warn):
+        with warnings_to(session.output.warn), recorded(session):
             given_options = [name for name, value in values.items() if value not in (None, False)]
             _check_engine(session, given_options)
             function(session, **{name: with_node_ids(value) for name, value in values.items()})

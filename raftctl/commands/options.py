@@ -103,7 +103,7 @@ _COMMON_DECLARATIONS: Final = (
     option("--no-input", "Never ask; fail instead."),
     option("--dry-run", "Show the plan and its rules; change nothing."),
     option("--override RULE", "Continue even if this rule fails; repeatable."),
-    option("--reason TEXT", "Reason, kept in the journal and the audit logs."),
+    option("--reason TEXT", "Reason, kept in the journal and the history."),
     option("--token-file FILE", "File with the bearer token (or RAFTCTL_TOKEN)."),
     option("--cacert FILE", "CA certificate of the nodes."),
     option("--cert FILE", "Client certificate."),

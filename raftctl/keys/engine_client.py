@@ -210,7 +210,7 @@ class EngineClient(HttpClusterClient):
         self, prefix: bytes, call: Call, *, after: bytes | None, limit: int, consistency: str, content: str
     ) -> KeyPage:
         """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `count` or `usage`."""
-        return key_page(self._read(f"{list_path(prefix, after, consistency)}&limit={limit}&packed={content}", call))
+        return key_page(self._read(f"{list_path(prefix, after, consistency)}&limit={limit}&packed={content}", call).body)
 
     def kv_list_with_expiry(
         self,
@@ -244,7 +244,7 @@ class EngineClient(HttpClusterClient):
 
 
 def _page_with_expiry(reply: Reply) -> KeyPage:
-    page = key_page(reply)
+    page = key_page(reply.body)
     if page.expiring is None:
         hint = "let the proxy in front of the node pass on the query parameter expiry"
         raise CtlError("not_supported", "the reply does not say which keys have a ttl", hint=hint)

@@ -174,7 +174,7 @@ def _value(reply: Reply, url: str) -> Value | None:
 
 def _page(reply: Reply, url: str) -> KeyPage:
     require_success(reply, url)
-    return key_page(require_endpoint(reply, "GET", url, "/v1/kv?"))
+    return key_page(require_endpoint(reply, "GET", url, "/v1/kv?").body)
 
 
 def _changes(reply: Reply, url: str) -> ChangeList:

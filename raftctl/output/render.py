@@ -75,6 +75,11 @@ class Output:
         """
         self.reports_change = False
         """Whether the command may change something, so that its documents have `data.changed`."""
+        self.has_reported_no_change = False
+        """Whether the last result of a command that has sent a change says that there was nothing to change."""
+        self.holds_result = False
+        """Whether the JSON of a change waits for `write_held_result`, because the command's record may add a warning."""
+        self._held_result: Callable[[], None] | None = None
         self.second_try = Advice()
         """The typed command with the options that it lacks, if a person at a terminal would get more."""
         self._stdout_error: streams.OutputLostError | None = None
@@ -104,17 +109,29 @@ class Output:
         """
         if self.acted:
             signals.block_interrupts()  # the outcome is known: Ctrl-C must not change the exit code
+            self.has_reported_no_change = not document.with_changed(document.with_advice(data, Advice))["changed"]
         if self._settings.flags.is_fix and not self.for_people:
             return  # under `doctor --fix`, only doctor prints a document
         match self._settings.output:
             case OutputFormat.JSON:
-                self._write_documents(kind, [data], indent=2)
+                self._write_result(kind, [data], indent=2)
             case OutputFormat.JSONL:
-                self._write_documents(kind, [data] if items is None else items)
+                self._write_result(kind, [data] if items is None else items)
             case OutputFormat.NAME:
                 self._write("".join(f"{printable(str(name))}\n" for name in names))
             case OutputFormat.TABLE | OutputFormat.WIDE:
                 self._write("".join(f"{self._drawn(part, sys.stdout)}\n" for part in view))
+
+    def _write_result(self, kind: str, items: Sequence[object], indent: int | None = None) -> None:
+        self.write_held_result()
+        self._held_result = lambda: self._write_documents(kind, items, indent)
+        if not (self.acted and self.holds_result):
+            self.write_held_result()
+
+    def write_held_result(self) -> None:
+        write, self._held_result = self._held_result, None
+        if write is not None:
+            write()
 
     def show_items(self, kind: str, items: Sequence[object], view: View, *, names: Sequence[object]) -> None:
         """Show a result that is only a list. With `-o jsonl`, each item is a document of its own."""

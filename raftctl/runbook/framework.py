@@ -715,15 +715,21 @@ class Run:
         # Printed after the lock is written, so that `status` is never behind the output.
         self._announce(title)
         self.output.event("step", {"run": self.run_id, "step": step.name, "title": title, "undo": False})
-        # The driver `http` sends requests, which the client tracks. Other drivers change the node unnoticed.
-        if step.driver not in {"", "http"}:
-            self.session.changes.has_changed = True
+        self._note_change(step)
         summary = step.do(self)
         step.verify(self)
         self.write("step_done", step=step.name, facts=self._unsaved_facts(), summary=summary)
         self.is_resumed = False
         if summary and not self._is_brief:
             self.output.note(f"      {summary}")
+
+    def _note_change(self, step: Step) -> None:
+        """Tell the session of a step or an undo that is about to change a node."""
+        # The driver `http` sends requests, which the client tracks. Other drivers change the node unnoticed.
+        if step.driver not in {"", "http"}:
+            self.session.changes.begin_on_machine()
+        elif step.stops:  # the command's record must not come between the guard and the stop
+            self.session.changes.begin(records_first=True)
 
     def _record_begun(self, step: Step) -> None:
         """Record a step in the journal and then in the lock before it acts, so that a crash leaves no unrecorded change."""
@@ -831,6 +837,7 @@ class Run:
         try:
             self._lock.keep()
             self._enter(step, undo=True)
+            self._note_change(step)
             step.undo(self)
         except CtlError as error:
             self.write("undo_failed", step=step.name, code=error.code, message=error.message)

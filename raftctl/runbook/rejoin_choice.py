@@ -326,7 +326,7 @@ class _StartFirst(Rejoin):
         node = self._target
         run = Run(session, self, RunProgress({"cluster": cluster}))
         driver = self._driver(run)
-        session.changes.has_changed = True
+        session.changes.begin_on_machine()
         with session.deadline.paused():
             try:
                 driver.start()

@@ -36,6 +36,8 @@ def test_a_local_cluster_serves_a_class_of_the_working_directory(make_cluster):
         assert "serves shop:Shop, not Shared" in tool.raftctl(*up, "Shared", code=3).stderr
         tool.raftctl("rejoin-node", "3", "--yes", "--confirm", "dev", "--timeout", "120s")
         assert connect(Shared, f"http://127.0.0.1:{port + 2}").counter("hits").add() == 6
+        history = tool.raftctl("history", "-o", "json").data["items"]
+        assert [("rejoin-node 3", "done")] == [(one["what"], one["outcome"]) for one in history if one["recorded"]]
     finally:
         tool.raftctl("dev", "down", "--purge", code=None)
 

@@ -25,6 +25,7 @@ import respx
 
 from raft_engine.common import replies, status_reply
 from raft_engine.common.alarm_codes import exclusion
+from raft_engine.common.history_keys import HISTORY_PREFIX
 from raft_engine.common.key_groups import groups_of
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raft_engine.common.ttl_keys import expiring_revisions, record_of
@@ -109,6 +110,12 @@ class FakeCluster:
         self.blocked: set[int] = set()
         """Nodes of `down` that still answer the leader: only their endpoints are out of reach."""
         self.keys: dict[bytes, tuple[bytes, int]] = {}
+        self.records: dict[bytes, tuple[bytes, int]] = {}
+        """The records of commands. Their requests are not among `requests`."""
+        self.record_writes: list[tuple[int, httpx.Request]] = []
+        """Each request that writes a record, after the number of `mutations` that came before it."""
+        self.record_refusal: httpx.Response | None = None
+        self.lists_records = True
         self.retired: dict[int, list[Json]] = {}
         self.voters = list(ids)
         self.learners: list[int] = []
@@ -257,6 +264,22 @@ class FakeCluster:
         node = int(address.rpartition(":")[2]) % 100
         return node in self.nodes and not isinstance(self.down.get(node), httpx.ConnectError)
 
+    def _answer_about_records(self, request: httpx.Request) -> httpx.Response:
+        node, key = node_of(request), request.url.path.removeprefix("/v1/kv/").encode()
+        if node in self.down or node not in self.nodes:
+            raise self.down.get(node, REFUSED)
+        if request.method == "GET":
+            rows = [(key, *item) for key, item in sorted(self.records.items())]
+            return packed({"rows": rows}) if self.lists_records else problem(501, "not_supported")
+        if request.method == "DELETE":
+            del self.records[key]
+        else:
+            self.record_writes.append((len(self.mutations), request))
+            if self.record_refusal is not None:
+                return self.record_refusal
+            self.records[key] = (request.content, 1000 + len(self.record_writes))
+        return httpx.Response(200, json={"log_id": log_id(101), "revision": 1000 + len(self.record_writes)})
+
     def _answer(self, request: httpx.Request) -> httpx.Response:
         reply = self._reply_to(request)
         if reply.is_server_error and reply.headers.get("content-type") == "application/problem+json":
@@ -307,6 +330,8 @@ class FakeCluster:
         assert request.method == "GET" or request.url.host in self.hosts, request.url
         for hook in self.hooks:
             hook(request)
+        if HISTORY_PREFIX in unquote_to_bytes(request.url.raw_path):
+            return self._answer_about_records(request)
         return self._answer(request)
 
     @contextmanager

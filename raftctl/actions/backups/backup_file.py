@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, Protocol
 
+from raft_engine.common.history_keys import is_history
 from raft_engine.common.system.paths import is_pipe
 from raft_engine.errors import NewerFormat, StorageError
 from raft_engine.kv.stream import STATE_MACHINE, KeyBlock, decode_blocks
@@ -136,7 +137,7 @@ class BackupFile:
         with damage_named(self._name):
             for block in decode_blocks(self._reader.chunks(), self._reader.snapshot.last_log_id):
                 if isinstance(block, KeyBlock):
-                    self._keys = (self._keys or 0) + len(block.rows)
+                    self._keys = (self._keys or 0) + sum(not is_history(row[0]) for row in block.rows)
                     yield block
 
     def read_to_the_end(self) -> Summary:

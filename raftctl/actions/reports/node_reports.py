@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Generic, TypeVar
 
+from raftctl.cluster.command_record import CommandRecord, records_in
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.session import Session
@@ -51,3 +52,13 @@ class Reports(Generic[T]):
             raise self._error or CtlError("unreachable", "; ".join(self.missing))
         for sentence in self.missing:
             session.output.warn(sentence)
+
+
+def read_records(session: Session, nodes: Sequence[int]) -> list[CommandRecord]:
+    """Return the records of commands, oldest first. Each node has a copy, so only the failure of all is a warning."""
+    replies = session.engine.records(nodes).values()
+    pages = [one for one in replies if not isinstance(one, CtlError)]
+    errors = [one for one in replies if isinstance(one, CtlError)]
+    if errors and not pages:
+        session.output.warn(f"no node has sent the records of commands: {errors[0].message}")
+    return records_in(row for page in pages for row in page.rows)

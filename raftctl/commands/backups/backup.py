@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 
 from raft_engine.common.backup_record import BackupRecord
+from raft_engine.common.history_keys import is_listed
 from raft_engine.common.system.paths import is_pipe
 from raftctl.actions.backups import backup_save
 from raftctl.actions.backups.backup_file import BackupFile, Row, Summary, opened
@@ -290,7 +291,7 @@ def list_keys(
         for row in backup.rows():
             if session.output.is_stdout_lost:
                 return
-            is_selected = row.key.startswith(wanted) and row.revision > after
+            is_selected = is_listed(row.key, wanted) and row.revision > after
             if not is_selected:
                 continue
             is_committed = row.revision <= committed.index

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Annotated
 
-from raftctl.actions.reports.node_reports import Reports
-from raftctl.cluster.history import KINDS, Event, clock_conflicts, merged
+from raftctl.actions.reports.node_reports import Reports, read_records
+from raftctl.cluster.history import KINDS, Event, clock_conflicts, has_lost_commands, merged
 from raftctl.cluster.models import AuditLines
 from raftctl.commands.options import option
-from raftctl.config.durations import parse_duration
+from raftctl.config.durations import parse_past_time
 from raftctl.errors import usage
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
@@ -19,14 +19,18 @@ from raftctl.text import counted, human_seconds
 _SHOWN = 30
 _CLOCKS_APART_S = 5.0
 """A leader records an event within this time of its followers, even under load."""
+_OUTCOMES = {"unfinished": "no result recorded", "incomplete": "incomplete", "interrupted": "interrupted"}
 _TIME_WIDTH = len("2026-01-01T00:00:00")
 
 
 def history(
     session: Session,
-    since: Annotated[str | None, option("--since TIME", "Maximum age of events, such as 12h or 7d.")] = None,
+    since: Annotated[
+        str | None, option("--since TIME", "An age such as 12h, or a time in UTC such as 22:00 or 2026-12-24T22:00.")
+    ] = None,
     kind: Annotated[
-        list[str] | None, option("--kind KIND", "Kind of event to show: election, members, action or start; repeatable.")
+        list[str] | None,
+        option("--kind KIND", "Kind of event to show: election, members, action, start or outage; repeatable."),
     ] = None,
     limit: Annotated[
         int | None, option("--limit N", f"Show only the last N events; a table shows {_SHOWN} by default.", min=1)
@@ -34,8 +38,8 @@ def history(
 ) -> None:
     """List elections, membership changes and operators' actions.
 
-    raftctl merges the audit logs of all reachable nodes, even without a leader. Add -o wide to see the
-    individual steps of runbooks. This command needs the operate role.
+    raftctl merges the cluster's records of commands with the audit logs of all reachable nodes, even without
+    a leader. Add -o wide to see the individual steps of runbooks. This command needs the operate role.
     """
     if wrong := sorted(set(kind or ()) - set(KINDS)):
         raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")
@@ -43,6 +47,7 @@ def history(
     logs = Reports(session.observe(), "history", session.engine.audit_lines)
     logs.require_any(session)
     _warn_of_missing_events(session, logs.found, begin)
+    records = read_records(session, sorted(logs.found))
     has_incomplete_logs = bool(session.output.warnings)  # the calls above warn of a missing or shortened log
     lines_of_nodes = [log.items for log in logs.found.values()]
     nodes = sorted(logs.found)
@@ -50,19 +55,23 @@ def history(
     for text in clock_warnings:
         session.output.warn(text)
     may_have_cut_by_wrong_time = since is not None and bool(clock_warnings)
-    may_lack_events = has_incomplete_logs or may_have_cut_by_wrong_time
+    complete_since = max([records[0].began_at, *_oldest_of_shortened(logs.found).values()]) if records else None
+    begins_earlier = complete_since is None or complete_since > begin
+    may_lack_commands = begins_earlier and has_lost_commands(lines_of_nodes, records)
+    may_lack_events = has_incomplete_logs or may_have_cut_by_wrong_time or may_lack_commands
     kinds = kind or KINDS
-    matching = [one for one in merged(lines_of_nodes) if one.at >= begin and one.kind in kinds]
+    matching = [one for one in merged(lines_of_nodes, records) if one.at >= begin and one.kind in kinds]
     events = _shortened(session, matching, limit, has_since=since is not None)
-    data = {"items": events, "nodes": nodes, "complete": not may_lack_events}
+    _note_start(session, complete_since, begin)
+    data = {"items": events, "nodes": nodes, "complete": not may_lack_events, "complete_since": complete_since}
     session.output.show("history", data, [_table(events)], items=events, names=[one.what for one in events])
 
 
 def _shortened(session: Session, events: list[Event], limit: int | None, *, has_since: bool) -> list[Event]:
-    """Return the events to show. A table folds runs unless it is wide, and has a default limit unless --since is given."""
+    """Return the events to show. A table hides steps unless it is wide, and has a default limit unless --since is given."""
     for_people = session.output.for_people
     if for_people and not session.output.wide:
-        events = _runs_folded(events)
+        events = _without_steps(events)
     if limit is not None:
         return _latest(session, events, limit)
     if for_people and not has_since:
@@ -74,19 +83,31 @@ def _earliest_time(since: str | None) -> str:
     """Return the time of the oldest event to show, in the form of the audit logs. "" sorts before every time."""
     if since is None:
         return ""
-    now = datetime.now(UTC)
-    age_s = min(parse_duration(since, "--since"), now.timestamp())  # go back no further than 1970
-    return (now - timedelta(seconds=age_s)).isoformat()
+    return parse_past_time(since, "--since", datetime.now(UTC)).isoformat(timespec="milliseconds")
 
 
 def _warn_of_missing_events(session: Session, logs: Mapping[int, AuditLines], begin: str) -> None:
     """Warn of each node that has sent only the end of its log, unless that end reaches back to `begin`."""
-    for node, log in logs.items():
-        if log.complete:
-            continue
-        oldest = str(log.items[0].get("at"))
+    for node, oldest in _oldest_of_shortened(logs).items():
         if oldest > begin:
             session.output.warn(f"events that node {node} recorded before {oldest} are only in its file audit.jsonl")
+
+
+def _oldest_of_shortened(logs: Mapping[int, AuditLines]) -> dict[int, str]:
+    """Return the time of the first line of each log of which its node has sent only the end."""
+    return {node: str(log.items[0].get("at")) for node, log in logs.items() if not log.complete}
+
+
+def _note_start(session: Session, complete_since: str | None, begin: str) -> None:
+    """Say from when the history is complete, if the requested period begins earlier."""
+    if complete_since is None:
+        session.output.note("the cluster has recorded no command, so this is only what the present members have logged")
+    elif complete_since > begin:
+        session.output.note(f"complete since {_time_text(complete_since)} UTC; earlier commands may be missing")
+
+
+def _time_text(at: str) -> str:
+    return at[:_TIME_WIDTH].replace("T", " ")
 
 
 def _conflict_warnings(logs: Sequence[Sequence[Mapping[str, object]]], begin: str) -> list[str]:
@@ -111,18 +132,10 @@ def _wrong_clock_warnings(session: Session, nodes: Sequence[int]) -> list[str]:
     return warnings
 
 
-def _runs_folded(events: Sequence[Event]) -> list[Event]:
-    """Return the events, with all actions of one operator in a run folded into one event, at the place of the first."""
-    folded: list[Event] = []
-    seen: set[tuple[str, str | None]] = set()
-    for one in events:
-        if one.kind != "action" or not one.run:
-            folded.append(one)
-        elif (one.run, one.who) not in seen:
-            seen.add((one.run, one.who))
-            what = f"{one.command} (run {one.run})" if one.command else f"run {one.run}"
-            folded.append(Event(at=one.at, kind=one.kind, node=one.node, what=what, who=one.who, reason=one.reason))
-    return folded
+def _without_steps(events: Sequence[Event]) -> list[Event]:
+    """Return the events without the steps of the runs that have a record."""
+    recorded = {one.invocation for one in events if one.recorded}
+    return [one for one in events if one.command is None or one.invocation not in recorded]
 
 
 def _latest(session: Session, events: list[Event], count: int) -> list[Event]:
@@ -134,14 +147,16 @@ def _latest(session: Session, events: list[Event], count: int) -> list[Event]:
 
 def _table(events: Sequence[Event]) -> Table:
     columns = [Column("TIME (UTC)", least=_TIME_WIDTH), Column("WHO"), Column("WHAT AND WHY")]
-    return Table(columns, [[one.at[:_TIME_WIDTH].replace("T", " "), one.who or "-", _sentence(one)] for one in events])
+    return Table(columns, [[_time_text(one.at), one.who or "-", _sentence(one)] for one in events])
 
 
 def _sentence(event: Event) -> Cell:
     has_failed = event.outcome not in {None, "done", "accepted"}
     text = event.what + (f": {event.cause}" if event.cause else "")
+    if event.recorded and event.run:
+        text += f" (run {event.run})"
     if has_failed:
-        text += " (no result recorded)" if event.outcome == "unfinished" else f" (failed: {event.outcome})"
+        text += f" ({_OUTCOMES.get(event.outcome or '', f'failed: {event.outcome}')})"
     if event.reason:
         text += f' "{event.reason}"'
     return Cell(text, Tone.WARN if has_failed else Tone.PLAIN)

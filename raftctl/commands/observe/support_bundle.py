@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Annotated, NamedTuple
 
 from raftctl import __version__
-from raftctl.actions.reports.node_reports import Reports
+from raftctl.actions.reports.node_reports import Reports, read_records
 from raftctl.advice import Advice
 from raftctl.cluster.history import merged
 from raftctl.cluster.models import AuditLines
@@ -128,7 +128,8 @@ def _collect_from_nodes(session: Session, observed: Observation) -> _Collected:
     session.deadline.restart()
     logs = Reports(answering, "history", client.audit_lines)
     missing = list(logs.missing)
-    parts: dict[str, object] = {"history.json": merged(log.items for log in logs.found.values())}
+    records = read_records(session, sorted(logs.found))
+    parts: dict[str, object] = {"history.json": merged((log.items for log in logs.found.values()), records)}
     for node, log in logs.found.items():
         parts[f"node-{node}/audit.json"] = _without_keys(log)
     requests: dict[str, Callable[[Sequence[int]], Mapping[int, object]]] = {

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from contextlib import closing, nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -18,6 +18,7 @@ from raftctl.commands.options import argument, option
 from raftctl.config.file import read_config
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
+from raftctl.config.settings import Settings
 from raftctl.config.writable import check_writable
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, os_errors_as
@@ -121,7 +122,7 @@ def show(session: Session, run: RunArgument) -> None:
     }
     if journal.next_commands:
         with suppress(CtlError):  # a journal can be read without a valid configuration
-            session.output.settings_for_advice = _session_of_run(session, journal).settings
+            session.output.settings_for_advice = _settings_of_run(session, journal)
     view = _journal_view(journal, receipt)
     session.output.show("run", data, view, items=list(journal.records), names=[journal.run_id])
 
@@ -218,17 +219,14 @@ def _show_export_plan(session: Session, journal: RunFile, size: int, to: Path | 
 def _resume_or_abort(session: Session, run: str, *, undo: bool) -> None:
     with reporting(session):
         journal = _find_or_import_journal(session, run, undo=undo)
-    run_session = _session_of_run(session, journal)
-    session.output.settings_for_advice = run_session.settings
-    # Only a session that was opened for this run is closed here.
-    with nullcontext() if run_session is session else closing(run_session):
-        if session.flags.dry_run:
-            _rehearse(run_session, journal, undo=undo)
-        elif undo:
-            runner.abort(run_session, journal.run_id)
-        else:
-            runner.resume(run_session, journal.run_id)
-        session.exit_code = run_session.exit_code
+    if _settings_of_run(session, journal) is not session.settings:
+        session.switch_context(str(journal.began.context))
+    if session.flags.dry_run:
+        _rehearse(session, journal, undo=undo)
+    elif undo:
+        runner.abort(session, journal.run_id)
+    else:
+        runner.resume(session, journal.run_id)
 
 
 def _find_or_import_journal(session: Session, run: str, *, undo: bool) -> RunFile:
@@ -258,7 +256,7 @@ def _confirm_foreign(session: Session, copy: RunFile, *, undo: bool) -> None:
     Raises:
         CtlError: `declined` if the operator says no; `confirmation_needed` if the operator cannot be asked.
     """
-    session.output.settings_for_advice = _session_of_run(session, copy).settings
+    session.output.settings_for_advice = _settings_of_run(session, copy)
     began = copy.began
     what = f"{began.command} on cluster {began.cluster}"
     tier = Tier.MODERATE
@@ -291,15 +289,15 @@ def _commands_in(run: RunFile) -> list[str]:
         return []
 
 
-def _session_of_run(session: Session, file: RunFile) -> Session:
-    """Return a session for the cluster of the run.
+def _settings_of_run(session: Session, file: RunFile) -> Settings:
+    """Return the settings for the cluster of the run.
 
-    The session uses the context with which the run began, unless the user names another context or endpoint.
+    They have the context with which the run began, unless the user names another context or endpoint.
     """
     context = file.began.context
     flags = session.flags
     if flags.context or flags.endpoint:
-        return session
+        return session.settings
     if context not in read_config().contexts or context == session.settings.context_name:
-        return session
-    return Session(flags.but(context=str(context)))
+        return session.settings
+    return Settings(flags.but(context=str(context)))

@@ -159,7 +159,7 @@ def disabling(folder: CertificateFolder, removals: Removals, again: Hint) -> Ste
     def disable(run: Run) -> str:
         observed = run.client.observe()
         run.guard()
-        run.session.changes.has_changed = True
+        run.session.changes.begin_on_machine()
         requests = {node: _request(folder, observed, node) for node in removals.changes}
         reports, errors = deliver(removals.urls, requests, run.poll(_DISABLE_S), limit_s=_DISABLE_S)
         removals.failed |= _reasons(errors)

@@ -290,7 +290,8 @@ class Apply(Runbook):
         return Restart(*fields).step
 
     def _deliver_or_fail(self, run: Run, requests: Mapping[int, Request]) -> dict[int, Report]:
-        run.session.changes.has_changed |= self.state.has_work
+        if self.state.has_work:
+            run.session.changes.begin_on_machine()
         reports, errors = deliver(self.state.urls, requests, run.poll(LIMIT_S))
         if errors:
             hint = Advice(*(error.hint for error in errors.values()), Advice("to go on", self.command))

@@ -348,6 +348,7 @@ class FileRunbook(Runbook):
     def _command(self, run: Run, template: str, file_step: FileStep, node: int) -> str:
         values = self._values_for_node(self.state.cluster, node)
         where = f"step {file_step.name or file_step.do}"
+        run.session.changes.begin_on_machine()
         run_users_command(run.session, _words(template, values, where), where, self._limit_s(file_step), run.poll, run.quote)
         return "exit status 0"
 
@@ -357,6 +358,7 @@ class FileRunbook(Runbook):
         limit_s = self._limit_s(file_step)
         goal = _until_clause(file_step)
         limit = human_seconds(limit_s)
+        run.session.changes.begin_on_machine()
         run.output.say(f"please {instruction}; waiting up to {limit} until {goal}")
         is_seen = partial(_until_holds, run, file_step, node)
         run.wait(is_seen, limit_s, f"this was not done within {limit}: {instruction}", guarded=file_step.until == "down")

@@ -764,6 +764,7 @@ def test_a_permission_is_requested_of_the_leader_in_milliseconds():
 @pytest.mark.parametrize(("allow", "sent_s"), [(True, 30), (False, 0)])
 def test_only_a_grant_is_sent_with_its_lifetime(allow, sent_s):
     mine = session()
+    mine.changes = mock.Mock()
     triggers.allow_next_revert(mine, poll(), 3, allow=allow, ttl_s=30.0).send()
     assert mine.engine.allow_next_revert.call_args.kwargs["ttl_s"] == sent_s
 

@@ -5,13 +5,18 @@ from __future__ import annotations
 import io
 import json
 import tarfile
+from datetime import UTC, datetime
+from pathlib import Path
 from urllib.parse import unquote
 
 import httpx
+import msgspec
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY
+from raftctl.cluster.command_record import CommandRecord
 from raftctl.cluster.history import clock_conflicts, merged
+from raftctl.config.durations import parse_past_time
 from raftctl.output import streams
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import problem
@@ -63,11 +68,78 @@ def test_failed_and_interrupted_actions_say_so(cluster, raftctl):
     assert "stop-raft on node 1 (no result recorded)" in out
 
 
+def store_record(cluster, second: int, command: str, **fields):
+    record = CommandRecord(
+        invocation="1a", operator="ann@desk", command=command, began_at=line(second, 0, "")["at"], **fields
+    )
+    cluster.records[record.key] = (msgspec.json.encode(record), second)
+
+
 def test_a_run_is_one_line_unless_the_output_is_wide(cluster, raftctl):
-    steps = [*action(1, 1, "/v1/barrier", {}, run="r-1"), *action(3, 1, "/v1/node/wipe", {}, run="r-1")]
-    for options, count in (("", 1), ("-o wide", 2)):
+    of_run = {"run": "r-1", "command": "rejoin-node 3 # 1a"}
+    steps = [*action(2, 1, "/v1/barrier", {}, **of_run), *action(4, 1, "/v1/node/wipe", {}, **of_run)]
+    store_record(cluster, 1, "rejoin-node 3", run="r-1")
+    for options, count in (("", 1), ("-o wide", 3)):
         recorded(cluster, n1=steps)
         assert count == len(raftctl(f"history {options}").out.splitlines()) - 1
+
+
+@pytest.mark.parametrize(("audited", "author"), [(True, ("alice", True)), (False, ("ann@desk", False))])
+def test_a_recorded_command_is_one_event_whose_author_an_audit_log_may_verify(cluster, raftctl, audited, author):
+    request = action(2, 1, "/v1/membership/3", {}, command="member remove 3 # 1a", who="alice")
+    recorded(cluster, n1=request if audited else [])
+    store_record(cluster, 1, "member remove 3", outcome="done")
+    [event] = raftctl("history -o json").data["items"]
+    assert ("member remove 3", *author) == (event["what"], event["who"], event["verified"])
+
+
+def test_the_records_of_0_10_stay_readable_beside_foreign_values(cluster, raftctl):
+    golden = Path(__file__).parents[2] / "golden" / "history-1"
+    values = [path.read_bytes() for path in golden.iterdir()] + [b"\xff", b"[]"]
+    cluster.records |= {b"raftctl/history/%d" % number: (value, number) for number, value in enumerate(values)}
+    recorded(cluster, n1=[])
+    assert [("rolling-restart --only 2", "patch night", "done"), ("rejoin-node 3", None, "unfinished")] == [
+        (one["what"], one["reason"], one["outcome"]) for one in raftctl("history -o json").data["items"]
+    ]
+
+
+@pytest.mark.parametrize(
+    ("recorded_at", "since", "is_complete"),
+    [(None, "", False), (1, "", True), (9, "", False), (9, "--since 2026-01-01T00:00:10", True)],
+)
+def test_a_removal_before_the_first_record_makes_the_history_incomplete(cluster, raftctl, recorded_at, since, is_complete):
+    removal = line(5, 1, "membership_committed", term=2, index=9, voters=[1, 2, 3], voters_before=[1, 2, 3, 4])
+    recorded(cluster, n1=[removal], n2=[], n3=[])
+    if recorded_at:
+        store_record(cluster, recorded_at, "member remove 4")
+    data = raftctl(f"history {since} -o json").data
+    assert (is_complete, recorded_at and line(recorded_at, 0, "")["at"]) == (data["complete"], data["complete_since"])
+
+
+def test_an_outage_is_listed_under_the_silent_node():
+    log = [line(1, 1, "member_silent", member=3, silent_ms=3000), line(18, 1, "member_back", member=3, silent_ms=20_000)]
+    assert [("outage", 3)] * 2 == [(event.kind, event.node) for event in merged([log])]
+
+
+@pytest.mark.parametrize(
+    ("text", "moment"),
+    [
+        ("2h", "2026-03-02T06:30"),
+        ("3:15", "2026-03-02T03:15"),
+        ("22:00", "2026-03-01T22:00"),
+        ("09:00+01:00", "2026-03-02T08:00"),
+        ("2026-02-01", "2026-02-01T00:00"),
+        ("2026-02-01 22:00-02:00", "2026-02-02T00:00"),
+    ],
+)
+def test_since_takes_an_age_or_the_last_such_time(text, moment):
+    now = datetime(2026, 3, 2, 8, 30, tzinfo=UTC)
+    assert datetime.fromisoformat(f"{moment}Z") == parse_past_time(text, "--since", now)
+
+
+@pytest.mark.parametrize("text", ["25:00", ":", "2026-13-01", "0001-01-01T00:00+01:00", "yesterday"])
+def test_since_refuses_what_is_no_time(cluster, raftctl, text):
+    raftctl("history --since", text, code=2)
 
 
 def test_silent_and_failing_nodes_are_named(cluster, raftctl):
