@@ -12,7 +12,6 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from raft_engine.common.settings.deployment import SHIPPED
 from raft_engine.common.tls import why_exposed
 from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand, TypedCommand
 from raftctl.checks.advice import workable
@@ -56,7 +55,7 @@ _WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCod
 CREDENTIALS_HINT: Final = "pass a token with --token-file, or a certificate with --cert and --key"
 _UNKNOWN_CREDENTIAL: Final = Advice(
     CREDENTIALS_HINT,
-    "a new token or certificate works only after the tokens file is copied to the nodes",
+    "a new token or certificate works only once `cluster apply`, or a copy by hand, has delivered the tokens file",
     "if yours was revoked, ask the cluster's admin for a new one",
 )
 _OTHER_CLUSTER: Final = Advice("correct the endpoints", "if that is the right cluster now", Command("context use", NAME))
@@ -266,16 +265,9 @@ class Session:
         if not after:  # the poll names no members, which does not mean that all were removed
             return
         removed = [int(node) for node in before if node not in after]
-        if removed and self.seen is not None and self.is_deployed_by_apply(self.seen):
+        if removed and self.seen is not None and self.seen.are_services:
             apply = in_folder(Command("cluster apply"), directory)
             self.output.note(Advice(f"to disable the service and the timers of {node_list(removed)}", apply))
-
-    def is_deployed_by_apply(self, observed: Observation) -> bool:
-        """Return whether the nodes are the systemd services that `cluster apply` manages."""
-        context = self.settings.context_if_readable
-        is_shipped = any(status.deployment == SHIPPED for status in observed.statuses)
-        uses_ssh_driver = context is not None and context.driver == "ssh"
-        return not observed.is_etcd and (is_shipped or uses_ssh_driver)
 
     def aim_at(self, endpoints: Sequence[str], cluster_id: str) -> None:
         """Point `client` at a new cluster, even if the context is pinned to a different cluster.

@@ -24,9 +24,11 @@ from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import AFTER_REDIRECT
 
 _MISSING_HINT: Final = f"send it as: Authorization: Bearer TOKEN; after a redirect, {AFTER_REDIRECT}"
-_UNKNOWN_HINT: Final = "if the token is new, copy the tokens file to every node; if it was revoked, ask for a new one"
+_UNKNOWN_HINT: Final = (
+    "if the token is new, its line has not been delivered to this node; if it was revoked, ask for another"
+)
 _UNLISTED_HINT: Final = (
-    "if the certificate is new, copy the tokens file with its line to every node; if it was revoked, ask for a new one"
+    "if the certificate is new, its line has not been delivered to this node; if it was revoked, ask for another"
 )
 FREE_GUESSES: Final = 10
 SECONDS_PER_GUESS: Final = 2.0

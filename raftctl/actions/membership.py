@@ -17,6 +17,7 @@ from raftctl.actions import requests
 from raftctl.actions.action import Action, same_members_as, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.advice import HOST, Advice, Command, Hint, see
+from raftctl.checks.deployment_advice import after_removal
 from raftctl.checks.etcd.hashes import find_outvoted
 from raftctl.checks.findings import Finding, enforce, finding, unknown, warning
 from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
@@ -248,7 +249,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
     nodes = [node, *later]
     _require_leader_and_members(session, observed, nodes)
     voters = {*observed.membership.voters} - {*nodes}
-    afterwards = _after_removal(session, observed, nodes)
+    afterwards = after_removal(observed, nodes)
     action = _change(
         session,
         observed,
@@ -276,18 +277,6 @@ def _check_removal(session: Session, observed: Observation, nodes: Sequence[int]
         hashes, _why_missing = session.etcd.hashes(observed, session.deadline.server_wait_s(TIMEOUT_S))
         return check_intact_copy(observed, nodes, find_outvoted(observed, hashes))
     return check_intact_copy(observed, nodes)
-
-
-def _after_removal(session: Session, observed: Observation, nodes: Sequence[int]) -> list[str]:
-    """Return the lines of the plan that say what becomes of the machines of the removed nodes."""
-    if session.is_deployed_by_apply(observed):
-        return ["the next `cluster apply` disables the service and the timers, and keeps the data"]
-    if len(nodes) > 1:
-        return ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
-    return [
-        f"afterwards, stop the process of node {nodes[0]}",
-        "keep its data directory until you are sure that you do not need it",
-    ]
 
 
 def _change_voters(

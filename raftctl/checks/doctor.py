@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from raftctl.advice import Advice
 from raftctl.checks import (
     doctor_cluster_rules,
     doctor_machine_rules,
@@ -24,6 +25,7 @@ from raftctl.checks.advice import workable
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.etcd import doctor as etcd_rules
 from raftctl.checks.health import takes_no_writes
+from raftctl.checks.member_rules import to_save_last_copy
 from raftctl.checks.runs import with_run
 from raftctl.cluster.releases import TO_UPGRADE, why_too_old
 from raftctl.errors import ExitCode
@@ -54,7 +56,7 @@ def examine(facts: DoctorInput) -> Report:
         return Report(["versions"], [Diagnosis(Severity.BAD, too_old, TO_UPGRADE, rule="versions")])
     rules = etcd_rules.RULES if facts.now.is_etcd else _engine_rules()
     diagnoses = [
-        msgspec.structs.replace(diagnosis, rule=name, fix=workable(facts.now, diagnosis.fix, facts.run))
+        msgspec.structs.replace(diagnosis, rule=name, fix=_fix_of(facts, diagnosis))
         for name, rule in rules.items()
         for diagnosis in rule(facts)
     ]
@@ -63,6 +65,11 @@ def examine(facts: DoctorInput) -> Report:
     order = list(Severity)
     worst_first = sorted(diagnoses, key=lambda diagnosis: -order.index(diagnosis.severity))
     return Report(list(rules), worst_first)
+
+
+def _fix_of(facts: DoctorInput, diagnosis: Diagnosis) -> Advice:
+    """Return the fix that works now. Whatever a rule advises for the node with the last intact data, that data comes first."""
+    return workable(facts.now, to_save_last_copy(facts.now, diagnosis.node) or diagnosis.fix, facts.run)
 
 
 def _without_harmful_advice(facts: DoctorInput, diagnoses: list[Diagnosis]) -> list[Diagnosis]:

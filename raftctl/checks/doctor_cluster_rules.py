@@ -12,21 +12,19 @@ from typing import Final
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
 from raft_engine.common.net.endpoint_urls import exposes_secret
 from raftctl.advice import DIR, FILE, Advice, Command, Hint, OtherCommand, see
+from raftctl.checks.deployment_advice import to_change_settings, to_grow
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import link_obstacles
 from raftctl.checks.doctor_machine_rules import still_serving
-from raftctl.checks.doctor_settings_rules import are_services
 from raftctl.checks.leader_fitness import best_successor, find_unlinked
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
-from raftctl.checks.member_rules import config_settled
+from raftctl.checks.member_rules import config_settled, to_add_again
 from raftctl.checks.preferred_leader import TO_PREFERRED_LEADER, preference
 from raftctl.checks.recovery_advice import (
     FOR_SILENT_LEADER,
-    TO_GROW,
     find_waiting_nodes,
     is_former_endpoint,
     to_add,
-    to_add_again,
     to_begin,
     to_move,
     to_restore_all,
@@ -120,7 +118,8 @@ def _needs_moved_voters(observed: Observation, possible_winners: list[int], move
     whose = by_count(len(possible_winners), "its", "their")
     condition = f"only if {whose} peers reach {node_list(moved)}"
     evidence = f"{_leaderless(observed)}; {node_list(possible_winners)} could win an election {condition}"
-    fix = Advice("restore the old value of [listen] raft on these nodes, and restart their processes")
+    edit = "restore the old value of [listen] raft in the node.toml of these nodes"
+    fix = to_change_settings(observed, edit, "then restart their processes")
     if status := observed.status(moved[0]):
         fix = Advice(fix, to_move(observed, status).under("if they moved permanently"))
     return Diagnosis(Severity.BAD, evidence, fix)
@@ -207,7 +206,7 @@ def _advise_three_voters(observed: Observation) -> Hint:
         return Command("member promote", *learners[:missing_count])
     if waiting := find_waiting_nodes(observed):
         return to_add(observed, waiting)
-    return f"follow {pods.ADD}" if observed.is_in_pods else TO_GROW
+    return f"follow {pods.ADD}" if observed.is_in_pods else to_grow(observed)
 
 
 def _up(observed: Observation) -> str:
@@ -430,7 +429,7 @@ def _engine_versions(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _to_finish_upgrade(facts: DoctorInput) -> Advice:
-    if are_services(facts):
+    if facts.now.are_services:
         return Advice("to finish the upgrade", Command("cluster apply", package=DIR))
     if facts.now.is_in_pods:
         return Advice(f"wait for the rollout; if it has halted, see {pods.SETTINGS}")

@@ -18,13 +18,13 @@ from typing import Final, NamedTuple
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.certificates import seconds
 from raft_engine.common.limits import LAG_MAX
-from raft_engine.common.settings.deployment import SHIPPED
 from raftctl.advice import NODE, URL, Advice, Command, EngineCommand, Hint, Placeholder
+from raftctl.checks.deployment_advice import to_change_settings, to_deliver
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import to_check_dns, to_check_link
 from raftctl.checks.doctor_space_rules import fix_for_disk
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
-from raftctl.checks.member_rules import permission_expiry
+from raftctl.checks.member_rules import advise_on_alarm, permission_expiry
 from raftctl.checks.recovery_advice import (
     advise_on_lost_machine,
     find_waiting_nodes,
@@ -62,10 +62,6 @@ _OF_INCARNATION: Final = frozenset({"node_reverted", "not_admitted", "not_added"
 directory.
 """
 _FOR_ERROR: Final[Mapping[str, Hint]] = {
-    "unauthorized": Advice(
-        "pass --token-file FILE, or --cert FILE --key FILE",
-        "if you already pass one, copy the tokens file that lists your credential to this node",
-    ),
     "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
     "not_an_endpoint": Advice("correct the endpoint", Command("context show")),
 }
@@ -92,6 +88,10 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
         evidence = node.error.detail if is_named else f"{node.management}: {node.error.detail}"
         if node.is_unknown:
             yield Diagnosis(Severity.WARN, evidence, "use a longer --timeout", node=node.node_id)
+        elif node.error.code == "unauthorized":
+            deliver = to_deliver(facts, "copy the tokens file that lists your credential to this node", "security.tokens")
+            fix = Advice("pass --token-file FILE, or --cert FILE --key FILE", deliver.under("if you already pass one"))
+            yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id)
         elif node.error.code in _FOR_ERROR:
             yield Diagnosis(Severity.BAD, evidence, _FOR_ERROR[node.error.code], node=node.node_id)
         elif node.error.code == "host_refused" and (check_dns := to_check_dns(node.management, node.node_id)):
@@ -345,10 +345,8 @@ def _for_tls_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
 
 
 def _move_back(facts: DoctorInput, listed_address: Address, status: NodeStatus) -> Advice:
-    back: Hint = f"set [listen] raft in its node.toml back to {listed_address.raft}, and restart its process"
-    if status.deployment == SHIPPED:  # the directory's file may be right already, and an edit on the machine would stay
-        in_directory = f"set [listen] raft to {listed_address.raft} in its node.toml in the cluster's directory, then"
-        back = Advice(in_directory, Command("cluster apply"))
+    edit = f"set [listen] raft back to {listed_address.raft} in its node.toml"
+    back = to_change_settings(facts.now, edit, "then restart its process", facts.certificate_folder)
     return Advice(back, to_move(facts.now, status).under("if it moved permanently"))
 
 
@@ -526,7 +524,9 @@ def _drained(facts: DoctorInput, node: int) -> Diagnosis:
     reported = facts.settings.get(node)
     if reported and reported.settings.get("raft.enable_elect") is False:
         evidence = "starts no election, because its node.toml has enable_elect = false"
-        fix = Advice("unless that is intended, remove the line, then", Command("rolling-restart", only=node))
+        edit = "unless that is intended, remove the line from its node.toml"
+        restart = Advice("then", Command("rolling-restart", only=node))
+        fix = to_change_settings(facts.now, edit, restart, facts.certificate_folder)
     else:
         evidence = "is drained, and will not start an election until it restarts"
         fix = Advice("when the maintenance is over", Command("drain", node, undo=True))
@@ -583,7 +583,7 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
         return Advice("to save its data, stop its process and follow the steps of", inspect, others)
     if site.pod and _has_damaged_vote(alarm) and can_be_admitted:
         return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", Command("rejoin-node", node))
-    own_hint = _fitted_to_pod(alarm.advice, status)
+    own_hint = _fitted_to_pod(advise_on_alarm(facts.now, status, alarm), status)
     return _with_automatic_rebuild(own_hint, node, alarm)
 
 

@@ -14,9 +14,9 @@ import json
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from raft_engine.common.installer.settings import PER_NODE
-from raft_engine.common.settings.deployment import SHIPPED
+from raft_engine.common.installer.settings import PER_NODE, RELOADED
 from raftctl.advice import NAME, Advice, Command
+from raftctl.checks.deployment_advice import SIGHUP, to_change_settings, to_deliver
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster import pods
 from raftctl.cluster.models import Client, NodeSettings
@@ -31,7 +31,6 @@ _SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "kv.", "security.trusted_pro
 """Settings that should be equal on all nodes, except for `PER_NODE`. The others are specific to a node, or have a
 rule of their own.
 """
-_CREDENTIALS_IN_POD: Final = "/etc/raft/secret/"
 
 
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -56,7 +55,9 @@ def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, reported in facts.settings.items():
         if not reported.clients:
             evidence = "accepts every client without a token, but other nodes require one"
-            fix = Advice(_to_copy_tokens(facts, [node]), "set security.tokens in its node.toml")
+            fix = to_change_settings(facts.now, "set security.tokens in its node.toml", SIGHUP, facts.certificate_folder)
+            if not facts.now.are_services:  # they get the tokens file with the setting
+                fix = Advice(_to_copy_tokens(facts, [node]), fix)
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
@@ -164,7 +165,7 @@ def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
         nodes_have = node_list(without_admin, "has", "have")
         evidence = f"{nodes_have} no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
         create = in_folder(Command("token create", "admin", NAME), facts.certificate_folder)
-        fix = Advice(_to_copy_tokens(facts, without_admin), "if that file has no admin, first run", create)
+        fix = Advice(_to_copy_tokens(facts, without_admin), "if your tokens file has no admin, first run", create)
         yield Diagnosis(Severity.WARN, evidence, fix)
 
 
@@ -192,9 +193,8 @@ def _to_align(facts: DoctorInput, setting: str) -> Advice:
     if facts.now.is_in_pods:
         return Advice(f"a pod takes its settings when it starts, so finish the rollout ({pods.SETTINGS})")
     write = "unless the difference is intended, write the same value into every node.toml"
-    if setting.startswith(("tls.", "security.")):
-        return Advice(write, "then send SIGHUP to each process")
-    return Advice(write, "then", Command("rolling-restart"))
+    by_hand = SIGHUP if setting.startswith(RELOADED) else Advice("then", Command("rolling-restart"))
+    return to_change_settings(facts.now, write, by_hand, facts.certificate_folder)
 
 
 def _accepted_clients(facts: DoctorInput) -> set[Client]:
@@ -223,26 +223,6 @@ def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int] = ()) -> Advice:
     """Return how the admin's tokens file reaches every node. Advice to copy it by hand names its path on `nodes`."""
     by_hand = f"copy {quoted(str(facts.certificate_folder / TOKENS_FILE))} to every node"
     return to_deliver(facts, by_hand, "security.tokens", nodes)
-
-
-def are_services(facts: DoctorInput) -> bool:
-    """Return whether the nodes run under the systemd unit that `cluster apply` installs, which is the *shipped* unit."""
-    return any(status.deployment == SHIPPED for status in facts.now.statuses)
-
-
-def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[int] = ()) -> Advice:
-    """Return how a changed file reaches the nodes.
-
-    Args:
-        by_hand: The advice for nodes that are neither services nor pods. The path that each of `nodes` reads is added.
-        setting: The setting that names the file.
-    """
-    paths = {node: str(path) for node, one in facts.settings.items() if (path := one.settings.get(setting))}
-    if are_services(facts):
-        return Advice(in_folder(Command("cluster apply"), facts.certificate_folder))
-    if facts.now.is_in_pods or any(path.startswith(_CREDENTIALS_IN_POD) for path in paths.values()):
-        return Advice(f"write the files in {facts.certificate_folder} to the Kubernetes secret ({pods.CREDENTIALS})")
-    return Advice(by_hand, *(f"node {node} reads {quoted(paths[node])}" for node in nodes if node in paths))
 
 
 RULES: Final[Mapping[str, Rule]] = {"tokens": _tokens, "admin": _admin, "settings": _settings}

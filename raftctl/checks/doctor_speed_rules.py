@@ -11,6 +11,7 @@ from typing import Final
 
 from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import Advice, Command
+from raftctl.checks.deployment_advice import to_change_settings
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.leader_fitness import why_unfit_to_lead
 from raftctl.checks.limits import SYNC_MS_SLOW
@@ -105,9 +106,8 @@ def _longer_timeouts(facts: DoctorInput, needed_ms: float) -> Advice:
     values = f"election_timeout_min_ms = {shortest_ms} and election_timeout_max_ms = {2 * shortest_ms}"
     if facts.now.is_in_pods:
         return Advice(f"while no client uses lease reads, set {values} under settings.raft ({pods.SETTINGS})")
-    return Advice(
-        f"set {values} under [raft] in every node.toml", "then, while no client uses lease reads", Command("rolling-restart")
-    )
+    edit = f"while no client uses lease reads, set {values} under [raft] in every node.toml"
+    return to_change_settings(facts.now, edit, Advice("then", Command("rolling-restart")), facts.certificate_folder)
 
 
 RULES: Final[Mapping[str, Rule]] = {"slow-disk": _slow_disk, "slow-link": _slow_link}

@@ -24,8 +24,8 @@ from typing import Any, Final
 
 from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.advice import Advice, Command, Hint
+from raftctl.checks.deployment_advice import REQUIRE_TLS, SIGHUP, to_change_settings, to_deliver
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
-from raftctl.checks.doctor_settings_rules import to_deliver
 from raftctl.cluster.models import Certificate, NodeStatus, Tls
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import how_to_renew, in_folder, renewing
@@ -183,7 +183,7 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
         return
     without_tls = [status.node_id for status in facts.now.statuses if status.tls is None]
     if without_tls:
-        yield from (_without_tls(facts.now, node) for node in without_tls)
+        yield from (_without_tls(facts, node) for node in without_tls)
         return
     allowing_plaintext = [status.node_id for status, tls in secure if tls.mode == "allow"]
     if not allowing_plaintext:
@@ -195,11 +195,9 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield _still_allowing(facts, allowing_plaintext)
 
 
-def _without_tls(observed: Observation, node: int) -> Diagnosis:
-    report = observed.report(node)
-    supports_tls = report is not None and "tls" in (report.raw or {})
-    step = "send SIGHUP to its process" if supports_tls else "upgrade it"
-    fix = f'write [tls] with mode = "allow" into its node.toml, then {step}'
+def _without_tls(facts: DoctorInput, node: int) -> Diagnosis:
+    edit = 'write [tls] with mode = "allow" into its node.toml'
+    fix = to_change_settings(facts.now, edit, "then send SIGHUP to its process", facts.certificate_folder)
     return Diagnosis(Severity.WARN, "does not use TLS, but other nodes do", fix, node=node)
 
 
@@ -213,7 +211,7 @@ def _plain_link(observed: Observation, node: int, other: int) -> Diagnosis:
 
 def _still_allowing(facts: DoctorInput, nodes: list[int]) -> Diagnosis:
     evidence = f"every link between nodes uses TLS, but {node_list(nodes, 'still accepts', 'still accept')} plaintext"
-    fix = Advice('write mode = "require" into [tls] of each node.toml, then send SIGHUP to each process')
+    fix = to_change_settings(facts.now, REQUIRE_TLS, SIGHUP, facts.certificate_folder)
     if any(url.startswith("http:") for url in facts.endpoints):
         refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
         fix = Advice("this context uses plaintext too, so first run", refresh, fix)

@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.texts.wording import voter_sets
-from raftctl.advice import Advice, Command, Hint, see
+from raftctl.advice import FILE, Advice, Command, Hint, see
+from raftctl.checks.deployment_advice import fitted_hint
 from raftctl.checks.findings import Finding, LockHolder, finding, held_lock
 from raftctl.checks.leader_fitness import find_source
 from raftctl.checks.limits import CONTACT_MS_MIN
@@ -24,10 +25,11 @@ from raftctl.checks.recovery_advice import (
     lacks_acknowledged_entries,
     must_retire,
     no_leader,
+    to_add,
     to_restore_quorum,
 )
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import NodeStatus, Replication, index_of
+from raftctl.cluster.models import Alarm, NodeStatus, Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import by_count, human_ms, listed, node_list
@@ -220,10 +222,7 @@ def check_intact_copy(observed: Observation, leaving: Collection[int], differing
     staying = [node for node in observed.membership.voters if node not in leaving]
     reporting_damage = [status.node_id for status in observed.statuses if status.is_damaged]
     damaged = [node for node in staying if node in differing or node in reporting_damage]
-    # A node that lacks purged entries needs a snapshot, which no damaged node can give it.
-    purged = index_of(observed.leader.purged) if observed.leader is not None else 0
-    complete = {status.node_id for status in observed.statuses if index_of(status.last_log) >= purged} - {*differing}
-    intact = [node for node in (*staying, *leaving) if node in complete and has_intact_data(observed, node)]
+    intact = [node for node in _sources(observed) if node not in differing]
     if not damaged or any(node in staying for node in intact):
         return []
     absent = [node for node in staying if node not in damaged]
@@ -232,6 +231,15 @@ def check_intact_copy(observed: Observation, leaving: Collection[int], differing
         measured += f", and {node_list(absent, 'is', 'are')} not up"
     hint = _advise_rebuild_from(observed, intact[0], damaged) if intact else _advise_without_intact_copy(observed)
     return [finding("intact-copy", False, measured, "a voter with intact data remains", hint=hint)]
+
+
+def _sources(observed: Observation) -> list[int]:
+    """Return the members from which damaged nodes can be rebuilt, the voters first."""
+    # A node that lacks purged entries needs a snapshot, which no damaged node can give it.
+    purged = index_of(observed.leader.purged) if observed.leader is not None else 0
+    complete = {status.node_id for status in observed.statuses if index_of(status.last_log) >= purged}
+    members = (*observed.membership.voters, *observed.membership.learners)
+    return [node for node in members if node in complete and has_intact_data(observed, node)]
 
 
 def has_intact_data(observed: Observation, node: int) -> bool:
@@ -244,18 +252,51 @@ def has_intact_data(observed: Observation, node: int) -> bool:
 
 
 def _advise_rebuild_from(observed: Observation, intact: int, damaged: Collection[int]) -> Advice:
-    promotion = Command("member promote", intact) if intact in observed.membership.learners else ""
+    keep = f"keep node {intact}, and first rebuild {node_list(damaged)} from it"
+    if intact in observed.membership.learners:  # no rebuild passes its rules until that node votes
+        return Advice(keep, Command("member promote", intact), "then follow", Command("doctor"))
     leader_first = sorted(damaged, key=lambda node: not observed.leads(node))  # its rebuild makes the intact node lead
-    rebuilds = [Command("rejoin-node", node) for node in leader_first]
-    return Advice(f"keep node {intact}, and first rebuild {node_list(damaged)} from it", promotion, *rebuilds)
+    return Advice(keep, *(Command("rejoin-node", node) for node in leader_first))
 
 
 def _advise_without_intact_copy(observed: Observation) -> Advice:
     all_damaged = 'do not wipe any node, and follow "Every copy is damaged" (docs/disaster.md#every-copy-is-damaged)'
+    saves = [to_save_last_copy(observed, status.node_id) for status in observed.statuses]
     down = [node for node in observed.down if node in observed.membership.voters]
     if not down:
-        return Advice(all_damaged)
-    return Advice(f"start {node_list(down)}, which may have intact data", f"otherwise, {all_damaged}")
+        return Advice(*saves, all_damaged)
+    return Advice(*saves, f"start {node_list(down)}, which may have intact data", f"otherwise, {all_damaged}")
+
+
+def to_save_last_copy(observed: Observation, node: int | None) -> Advice:
+    """Return how to save a node's intact data, if damage has left no member from which to rebuild the others.
+
+    Such a node is no member, or lacks purged entries. For any other node, there is no advice.
+    """
+    status = None if node is None else observed.status(node)
+    is_of_cluster = status is not None and status.cluster_id == observed.cluster_id and not observed.is_etcd
+    if node is None or not is_of_cluster or not has_intact_data(observed, node):
+        return Advice()
+    if _sources(observed) or not any(one.is_damaged for one in observed.of_members):
+        return Advice()
+    keep = f"node {node} has intact data, though perhaps not the latest writes, so keep it and save that data"
+    return Advice(keep, Command("backup save", FILE, node=node, stale=True))
+
+
+def to_add_again(observed: Observation, status: NodeStatus) -> Advice:
+    """Return how a running node that is no member, for example because it was removed, becomes one."""
+    first = "to add it, start it with an empty data directory, then" if status.is_started else "to add it"
+    return to_save_last_copy(observed, status.node_id) or Advice(first, to_add(observed, [status]))
+
+
+def advise_on_alarm(observed: Observation, status: NodeStatus, alarm: Alarm) -> Advice:
+    """Return the fix for an alarm. The node's own hint knows neither the deployment nor the data of those who do not vote."""
+    if alarm.code in {"state_damaged", "state_unreadable"}:
+        non_voters = [one.node_id for one in observed.statuses if one.node_id not in observed.membership.voters]
+        refusals = check_intact_copy(observed, leaving=())
+        if refusals and any(has_intact_data(observed, node) for node in non_voters):
+            return refusals[0].hint
+    return to_save_last_copy(observed, alarm.node or status.node_id) or fitted_hint(observed, alarm)
 
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:

@@ -39,7 +39,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from raft_engine.common.settings.deployment import SHIPPED
-from raftctl.advice import FILE, HOST, REPORT, URL, Advice, Command, EngineCommand, Hint, Step, see
+from raftctl.advice import FILE, REPORT, URL, Advice, Command, EngineCommand, Hint, Step, see
+from raftctl.checks.deployment_advice import to_replace
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.space_advice import to_purge_full_disk
 from raftctl.cluster import pods
@@ -61,7 +62,6 @@ FOR_SILENT_LEADER: Final = Advice(
 )
 IF_LOST: Final = Advice("if that directory is lost", Command("recover plan", REPORT))
 TO_AWAIT_CATCH_UP: Final = Advice("to wait until the node has caught up", Command("health", wait=True, timeout="15m"))
-TO_GROW: Final = Advice("start a new node, then", Command("member add", HOST, voter=True))
 TO_RESTORE_ETCD: Final = Command("backup restore", from_survivor=True)
 IF_ALL_CORRUPT: Final = Advice("if no majority has intact data", Command("backup restore", FILE))
 FROM_A_DATABASE: Final = Advice(
@@ -142,12 +142,6 @@ def to_add(observed: Observation, nodes: Sequence[NodeStatus]) -> Command:
     voter_count = len(observed.membership.voters)
     becomes_odd = (voter_count + len(nodes)) % 2 == 1
     return Command("member add", *map(_member_argument, nodes), voter=voter_count < 3 or len(nodes) > 1 or becomes_odd)
-
-
-def to_add_again(observed: Observation, status: NodeStatus) -> Advice:
-    """Return how a running node that is no member, for example because it was removed, becomes one."""
-    first = "to add it, start it with an empty data directory, then" if status.is_started else "to add it"
-    return Advice(first, to_add(observed, [status]))
 
 
 def to_join(observed: Observation, status: NodeStatus) -> Advice:
@@ -293,7 +287,7 @@ def advise_on_lost_machine(observed: Observation, node: int | None) -> Advice:
         return Advice()
     if observed.status(node) is not None or observed.answers_only_leader(node):
         return Advice()
-    return Advice("if its machine is permanently lost", Command("replace-node", node, with_=URL))
+    return to_replace(observed, node).under("if its machine is permanently lost")
 
 
 def for_needed_voter(observed: Observation, node: int, *, is_local: bool) -> Advice:

@@ -14,6 +14,7 @@ from collections.abc import Collection
 from typing import Final
 
 from raftctl.advice import Advice, Command, Hint, see
+from raftctl.checks.deployment_advice import to_grow
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import (
     check_intact_copy,
@@ -24,11 +25,11 @@ from raftctl.checks.member_rules import (
     others_healthy,
     quorum_without_target,
     snapshot_or_log,
+    to_add_again,
     voters_up_without,
 )
 from raftctl.checks.recovery_advice import (
     TO_AWAIT_CATCH_UP,
-    TO_GROW,
     for_missing_directory,
     for_new_incarnation,
     for_older_copy,
@@ -36,7 +37,6 @@ from raftctl.checks.recovery_advice import (
     has_quorum_without,
     lacks_acknowledged_entries,
     must_retire,
-    to_add_again,
 )
 from raftctl.checks.space_rules import SPACE_UNKNOWN, enough_space
 from raftctl.cluster.majority import in_every_majority, majority
@@ -190,7 +190,7 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
 def _to_get_holders(observed: Observation, target: int) -> Advice:
     if observed.membership.voters != (target,):
         return see("doctor")
-    grow = TO_GROW.under("if its data is intact") if observed.is_up(target) else ""
+    grow = to_grow(observed).under("if its data is intact") if observed.is_up(target) else ""
     return Advice("a cluster of one node has no others to rebuild it from", grow, see("doctor"))
 
 

@@ -10,15 +10,14 @@ from collections.abc import Collection
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.texts.wording import to_make_space
 from raftctl.advice import Advice, Command, see
+from raftctl.checks.deployment_advice import to_grow
 from raftctl.checks.findings import Finding, Verdict, finding, warning
 from raftctl.checks.leader_fitness import lasting_fault
-from raftctl.checks.member_rules import has_intact_data, no_other_recovering
+from raftctl.checks.member_rules import has_intact_data, no_other_recovering, to_add_again
 from raftctl.checks.recovery_advice import (
     TO_AWAIT_CATCH_UP,
-    TO_GROW,
     for_new_incarnation,
     no_leader,
-    to_add_again,
     voters_up,
 )
 from raftctl.cluster.majority import majority
@@ -70,7 +69,7 @@ def no_successor(observed: Observation) -> CtlError:
     elif learners := observed.membership.learners:
         hint = Advice("to get another voter", Command("member promote", learners[0]))
     else:
-        hint = TO_GROW.under("to get another voter")
+        hint = to_grow(observed).under("to get another voter")
     return CtlError("refused", f"{message}: the cluster has only one voter", hint=hint)
 
 

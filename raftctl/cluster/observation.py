@@ -30,6 +30,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.net.hosts import is_ip_address
+from raft_engine.common.settings.deployment import SHIPPED
 from raft_engine.common.succession import is_prompt
 from raftctl.advice import NO_ADVICE, Advice
 from raftctl.cluster.majority import majority
@@ -607,6 +608,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Return the pod of a member, if it runs in one."""
         address = self.membership.nodes.get(node)
         return pod_at(address.management) if address is not None and not self.is_etcd else None
+
+    @property
+    def are_services(self) -> bool:
+        """Whether the nodes run under the systemd unit that `cluster apply` installs."""
+        return any(status.deployment == SHIPPED for status in self.statuses)
 
     @property
     def is_in_pods(self) -> bool:

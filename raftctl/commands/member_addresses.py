@@ -6,8 +6,8 @@ running yet, or that its peers reach at addresses that it does not advertise.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import msgspec
@@ -16,6 +16,7 @@ from raft_engine.common.tls import with_https
 from raftctl.actions.recovery.new_cluster import ask_again, may_be_starting
 from raftctl.actions.settling import Starting
 from raftctl.advice import Advice
+from raftctl.checks.deployment_advice import to_install
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.config.endpoint_url import endpoint_url, with_port
@@ -109,6 +110,18 @@ def ask_members(session: Session, texts: Sequence[str]) -> dict[int, Address]:
     members = [_ask(session, one) for one in named]
     _check_distinct([node for node, _address in members])
     return dict(members)
+
+
+@contextmanager
+def advising_installation(session: Session) -> Iterator[None]:
+    """If a new node does not answer inside the block, say how its machine becomes one of the cluster's services."""
+    try:
+        yield
+    except CtlError as error:
+        if error.code == "unreachable" and not error.hint.commands:  # a command in the hint mends a certificate
+            with suppress(CtlError):
+                error.add_hint(to_install(session.client.observe()).under("if its machine is not installed yet"), first=True)
+        raise
 
 
 def _check_distinct(nodes: list[int]) -> None:

@@ -11,6 +11,7 @@ from raftctl.advice import Advice, Command, Labelled
 from raftctl.checks.advice import workable
 from raftctl.checks.health import Check, Health
 from raftctl.checks.limits import tolerates
+from raftctl.checks.member_rules import advise_on_alarm
 from raftctl.checks.runs import command_of, is_planned, run_line
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import LogId, NodeStatus, Replication
@@ -361,7 +362,7 @@ def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Pa
                 detail += f", and the fix for node {first}"
             lines.append(printable(f"alarm: node {status.node_id}: {alarm.code}: {detail}"))
             if alarm.hint and first == status.node_id:
-                lines.append(Labelled("  fix: ", workable(observed, alarm.advice, run)))
+                lines.append(Labelled("  fix: ", workable(observed, advise_on_alarm(observed, status, alarm), run)))
     if aside := observed.set_aside:
         lines += [printable(f"set aside: {aside.detail}"), Labelled("  fix: ", Advice(printable(aside.hint)))]
     return lines
@@ -395,7 +396,7 @@ def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
         "management": node.management,
         "raft": node.raft or None,
         "lag": observed.lag(node.node_id) if node.node_id is not None else None,
-        "status": _with_advice(node),
+        "status": _with_advice(observed, node),
         "error": node.error,
     }
     if node.name:
@@ -403,7 +404,7 @@ def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
     return data
 
 
-def _with_advice(node: NodeReport) -> Mapping[str, object] | None:
+def _with_advice(observed: Observation, node: NodeReport) -> Mapping[str, object] | None:
     """Return the status as the node sent it, with the hints of its alarms as advice."""
     raw: Any = node.raw
     if node.status is None or not node.status.alarms or raw is None:
@@ -412,7 +413,7 @@ def _with_advice(node: NodeReport) -> Mapping[str, object] | None:
     for raw_alarm, alarm in zip(raw["alarms"], node.status.alarms, strict=True):
         # The commands in `hint_steps` lack the options of the cluster. The output has `hint_commands` in their place.
         fields = {name: value for name, value in raw_alarm.items() if name != "hint_steps"}
-        alarms.append(fields | {"hint": alarm.advice})
+        alarms.append(fields | {"hint": advise_on_alarm(observed, node.status, alarm)})
     return {**raw, "alarms": alarms}
 
 

@@ -297,7 +297,7 @@ BY_HAND = {
     "^stop its process": Operator.stop,
     "^fix the cause|^free disk space|check (its|the|the node's) (network )?(disk|links?)": Operator.repair,
     "^give it a disk": Operator.repair,
-    r"^set election_timeout_min_ms = (\d+)": Operator.set_timeout,
+    r"set election_timeout_min_ms = (\d+)": Operator.set_timeout,
     "^synchronise": Operator.set_clocks,
     "^use https": Operator.use_https,
     "otherwise use version": Operator.take_other_raftctl,

@@ -14,7 +14,7 @@ from typing import Annotated, Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.settings.token_lines import LIMITED_ROLES, TokenLine, shown_prefixes
-from raftctl.advice import NAME, Advice, Command, Placeholder
+from raftctl.advice import HOST, NAME, Advice, Command, Placeholder
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import inspect
 from raftctl.commands.access.credential_steps import (
@@ -153,6 +153,9 @@ def node(
         # The steps of a move already cover the certificate of a node that has moved.
         if any(one.moved_machine is None for one in issued):
             _tell_to_deliver_certificates(session, folder)
+    elif any(not one.is_local for one in machines_of(folder).values() if one.raft_port):  # `cluster new` has made them
+        add = folder.command(Command("cluster new", folder.domain, HOST))
+        tell(session, "To write all files of a new machine, and install them:", Advice(add, to_apply(folder)))
     else:
         session.output.note(
             "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml. "

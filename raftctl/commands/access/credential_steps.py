@@ -111,13 +111,13 @@ def tell_to_deliver(session: Session, folder: CertificateFolder, files: str) -> 
     """Say how changed files reach the nodes. A node that runs in its directory on this machine already has them."""
     machines = _known_machines(folder)
     if any(not one.is_local for one in machines):
-        tell(session, f"To bring {files} to the nodes:", to_apply(folder))
+        tell(session, f"Nothing has changed on the nodes yet. To bring {files} to them:", to_apply(folder))
         return
     has_machine_directories = bool(folder.machines)
     if machines and has_machine_directories:  # all nodes run on this machine, in those directories
         return
     if not session.flags.dry_run:
-        session.output.note(f"Copy {files} to the nodes. On Kubernetes, replace their secret instead.")
+        session.output.note(f"Nothing has changed on the nodes yet. Copy {files} to them, or into their Kubernetes secret.")
 
 
 def _known_machines(folder: CertificateFolder) -> Sequence[Machine]:

@@ -134,8 +134,8 @@ def _tell_how_to_deliver(session: Session, folder: CertificateFolder, line: Toke
         tell_of_tokens(session, folder)
         tell_of_others(session, folder, line.name, line.id)
     else:
-        session.output.note(f"there is no {folder.tokens_file} here, so add the line to the tokens file on each node")
-        session.output.note("If the cluster has its certificates elsewhere, create a token with --dir instead.")
+        session.output.note(f"there is no {folder.tokens_file} here, so no node accepts the token until it gets that line")
+        session.output.note("If the cluster has its directory elsewhere, as for `cluster apply`, create a token with --dir.")
 
 
 def _free_name(path: Path, owner: str) -> Path:
@@ -352,8 +352,8 @@ def _show_revoked(session: Session, folder: CertificateFolder, names: Sequence[s
         {"id": line.id, "name": line.name, "role": line.role, "prefixes": _json_prefixes(line.prefixes)} for line in revoked
     ]
     cluster = cluster_of(folder, session.settings)
-    where = f" from cluster {printable(cluster)}" if cluster else ""
-    view = [f"removed{where}: {printable(line.name)} ({line.rights}), id {line.id}" for line in revoked]
+    where = f"{folder.tokens_file} of cluster {printable(cluster)}" if cluster else folder.tokens_file
+    view = [f"removed from {where}: {printable(line.name)} ({line.rights}), id {line.id}" for line in revoked]
     session.output.show("tokens", {"cluster": cluster or None, "items": items}, view, items=items, names=names)
 
 

@@ -11,7 +11,7 @@ from raftctl.actions.action import plan_for
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.perform import perform
 from raftctl.commands.completers import complete_nodes
-from raftctl.commands.member_addresses import ask_member
+from raftctl.commands.member_addresses import advising_installation, ask_member
 from raftctl.commands.options import NodeArgument, option
 from raftctl.config.settings import Engine
 from raftctl.deadline import TIMEOUT_S, timeout_means
@@ -120,7 +120,7 @@ def replace_node(
         on_etcd = EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s, has_timeout=session.has_timeout)
         start(session, EtcdReplace(on_etcd))
         return
-    with reporting(session):
+    with reporting(session), advising_installation(session):
         node, address = ask_member(session, new)
     params = ReplaceParams(old=old, new=node, address=address, timeout_s=session.timeout_s, has_timeout=session.has_timeout)
     start(session, ReplaceNode(params))

@@ -15,7 +15,7 @@ from raftctl.actions.settling import settled_plan
 from raftctl.advice import NODE, Advice, Command, see
 from raftctl.cluster.models import Address
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.commands.member_addresses import ask_member, ask_members
+from raftctl.commands.member_addresses import advising_installation, ask_member, ask_members
 from raftctl.commands.options import NodeArgument, NodesArgument, argument, option
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, usage
@@ -40,7 +40,8 @@ def add(
             session, [plan_for(session.observe_with_leader(), lambda now: etcd_members.add(session.etcd, now, member[0]))]
         )
         return
-    members = ask_members(session, member)
+    with advising_installation(session):
+        members = ask_members(session, member)
     at_plan = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())
     if len(members) == 1 and not voter:
         node, address = members.popitem()

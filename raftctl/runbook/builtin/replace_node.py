@@ -19,6 +19,7 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl.actions.membership import check_space_to_join
 from raftctl.advice import Advice, Command
+from raftctl.checks.deployment_advice import after_removal
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     check_intact_copy,
@@ -111,7 +112,7 @@ class ReplaceNode(Runbook):
                 *([f"transfer leadership from node {old} to another voter"] if observed.leads(old) else []),
                 f"change the voters from {listed(voters)} to {listed(after)} in one step, which removes node {old}",
                 f"compare the data of node {new} with the leader",
-                f"afterwards stop the process of node {old}, and keep its data directory until you are sure that you do not need it",
+                *after_removal(observed, [old]),
             ],
             notes=[rollback_note("the voters have changed")],
             state=ReplaceState(cluster=observed.cluster, was_learner=new in observed.membership.learners),

@@ -237,7 +237,7 @@ def test_a_node_that_listens_elsewhere_is_named_with_both_addresses_and_both_way
     cluster.nodes[2]["advertised"] = MOVED
     one = found(raftctl)["links"]
     assert mentions(one["evidence"], "127.0.0.1:9202", "127.0.0.1:9242")
-    assert mentions(one["fix"], "[listen] raft", "node.toml", "127.0.0.1:9202")
+    assert mentions(one["fix"], "[listen] raft", "127.0.0.1:9202", "node.toml")
     assert one["fix"].endswith("raftctl member set-address 2=127.0.0.1:9242,http://127.0.0.1:9102")
 
 

@@ -8,8 +8,10 @@ import re
 from datetime import UTC, datetime, timedelta
 
 import httpx
+import msgspec
 import pytest
 
+from raft_engine.common.settings.deployment import SHIPPED
 from raftctl.checks import (
     doctor_cluster_rules,
     doctor_node_rules,
@@ -442,6 +444,91 @@ def test_following_the_advice_ends_with_a_healthy_cluster(cluster, raftctl, rule
         operator.follow(first["fix"], first["node"] or int((place or [0, 0])[1]))
     assert [] == findings, operator.did
     assert rule == seen[0][0]
+
+
+# -- services --------------------------------------------------------------------------------------
+
+NEEDS_DELIVERY = re.compile(
+    r" node\.toml|tokens file|raftctl (cert node|cert renew node|token|replace-node|member add HOST)"
+)
+DELIVERS_BY_HAND = re.compile(r"SIGHUP|rolling-restart|\bcopy\b(?! of)|start a new node")
+
+
+def as_services(world: World) -> None:
+    for status in world.nodes.values():
+        status["deployment"] = msgspec.to_builtins(SHIPPED)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("rule", "case"), EACH, ids=[f"{rule}: {case}" for rule, case in EACH])
+def test_files_reach_services_only_through_cluster_apply(cluster, raftctl, rule, case):
+    CASES[rule][case](cluster)
+    as_services(cluster)
+    for finding in raftctl("doctor -o json", *cluster.options, code=None).data["findings"]:
+        fix = finding["fix"] or ""
+        assert not DELIVERS_BY_HAND.search(fix), fix
+        assert "cluster apply" in fix or not NEEDS_DELIVERY.search(fix), fix
+
+
+def test_the_hint_of_a_service_about_its_own_files_leads_through_cluster_apply(cluster, raftctl):
+    as_services(cluster)
+    cluster.nodes[2]["alarms"] = [{"code": "expired_accepted", "detail": "", "hint": "then send SIGHUP", "node": 2}]
+    for line in ("status", "status -o json"):
+        shown = raftctl(line).out
+        assert ("cluster apply" in shown, "SIGHUP" in shown) == (True, False)
+
+
+@pytest.mark.parametrize("refusing", [[3], [1, 2, 3]])
+def test_a_token_that_services_lack_is_delivered_by_cluster_apply(cluster, raftctl, refusing):
+    as_services(cluster)
+    for node in refusing:
+        refusal = {"type": "urn:raft-engine:problem:unauthorized", "code": "unauthorized", "detail": "unknown token"}
+        cluster.answers("/v1/status", *[httpx.Response(401, json=refusal)] * 9, method="GET", node=node)
+    findings = raftctl("doctor -o json", code=None).data["findings"]
+    [commands] = [one["fix_commands"] for one in findings if one["rule"] == "answers"][-1:]
+    assert commands == [["raftctl", "cluster", "apply"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", ["replace-node 3 --with", "member add"])
+@pytest.mark.parametrize("are_services", [True, False])
+def test_a_new_machine_that_does_not_answer_is_to_be_installed(cluster, raftctl, line, are_services):
+    if are_services:
+        as_services(cluster)
+    cluster.down[4] = REFUSED
+    error = raftctl(f"{line} {url(4)} --yes --timeout 1s -o json", code=4).error
+    assert [one[1:3] for one in error["hint_commands"]] == [["cluster", "new"], ["cluster", "apply"]] * are_services
+
+
+# -- the last intact copy --------------------------------------------------------------------------
+
+
+def damage(world: World, *nodes: int) -> None:
+    for node in nodes:
+        world.nodes[node]["alarms"] = [{"code": "state_damaged", "detail": "", "hint": "restore a backup", "node": node}]
+
+
+def test_damaged_voters_are_rebuilt_from_an_intact_learner(cluster, raftctl):
+    with_learner(cluster)
+    damage(cluster, 1, 2, 3)
+    findings = raftctl("doctor -o json", code=None).data["findings"]
+    firsts = [one["fix_commands"][0][1:] for one in findings if one["rule"] == "alarms"]
+    assert firsts == [["member", "promote", "4"]] * 3
+    assert "member promote 4" in raftctl("status").out
+
+
+@pytest.mark.parametrize("are_services", [True, False])
+def test_a_removed_node_with_the_last_intact_data_is_neither_stopped_nor_emptied(cluster, raftctl, are_services):
+    removed(cluster)
+    damage(cluster, 1, 2)
+    if are_services:
+        as_services(cluster)
+    findings = raftctl("doctor -o json", code=None).data["findings"]
+    fixes = [one["fix"] for one in findings if one["node"] == 3 or one["rule"] == "alarms"]
+    for advice in (*fixes, raftctl("rejoin-node 3 --dry-run -o json", code=5).error["hint"], raftctl("status").out):
+        assert "backup save FILE --node 3 --stale" in advice
+        assert not re.search("empty|stop it|cluster apply", advice)
+    assert len(fixes) == 3
 
 
 # -- details ---------------------------------------------------------------------------------------

@@ -249,6 +249,7 @@ def test_the_data_must_come_from_an_intact_leader(observed, verdict, advised):
 
 SHORT = {"last_log": log_id(10)}
 PURGED = {"purged": log_id(50)}
+SAVE_NODE_3 = "backup save FILE --node 3 --stale"
 
 
 @cases(
@@ -257,12 +258,17 @@ PURGED = {"purged": log_id(50)}
         "the intact leader": (poll(leader=3, own={1: DAMAGED, 2: DAMAGED}), [3], ["rejoin-node 1", "rejoin-node 2"]),
         "an intact follower": (poll(leader=2, own={1: DAMAGED, 2: DAMAGED}), [3], ["rejoin-node 2", "rejoin-node 1"]),
         "both intact voters": (poll(own={2: DAMAGED}), [1, 3], ["rejoin-node 2"]),
-        "an intact learner": (poll(1, learners=1, own={1: DAMAGED}), [2], ["member promote 2", "rejoin-node 1"]),
+        "an intact learner": (poll(1, learners=1, own={1: DAMAGED}), [2], ["member promote 2", "doctor"]),
         "the other voter is silent": (poll(own={1: DAMAGED}, silent=[2]), [3], ["rejoin-node 1"]),
         "the other voter is recovering": (poll(own={1: DAMAGED, 2: RECOVERING}), [3], ["rejoin-node 1"]),
         "the other voter is blank": (poll(own={1: DAMAGED, 2: BLANK}), [3], ["rejoin-node 1"]),
         "the other voter needs a snapshot": (poll(leader=3, own={1: DAMAGED, 2: SHORT, 3: PURGED}), [3], ["rejoin-node 1"]),
-        "a node that needs a snapshot": (poll(own={1: DAMAGED | PURGED, 2: DAMAGED, 3: SHORT}), [3], []),
+        "a learner that stays": (
+            poll(2, learners=1, own={1: DAMAGED, 2: DAMAGED}),
+            [1],
+            ["member promote 3", "doctor"],
+        ),
+        "a node that needs a snapshot": (poll(own={1: DAMAGED | PURGED, 2: DAMAGED, 3: SHORT}), [3], [SAVE_NODE_3]),
         "a damaged node": (poll(own=dict.fromkeys((1, 2, 3), DAMAGED)), [3], []),
         "a silent node": (poll(own={1: DAMAGED, 2: DAMAGED}, silent=[3]), [3], []),
     },
@@ -270,7 +276,7 @@ PURGED = {"purged": log_id(50)}
 def test_no_copy_is_given_up_without_another_intact_voter(observed, leaving, advised):
     (found,) = check_intact_copy(observed, leaving)
     assert (found.verdict, found.overridable, commands(found)) == ("fail", False, advised)
-    assert ("Every copy is damaged" in found.hint) == (not advised)
+    assert ("Every copy is damaged" in found.hint) == (advised in ([], [SAVE_NODE_3]))
 
 
 @pytest.mark.parametrize("damaged", [(), (1,), (1, 3)])

@@ -17,6 +17,7 @@ from raft_engine.common.installer.clients import NEW_BELOW
 from raft_engine.common.settings.token_lines import ROLES
 from raft_engine.management.protocol.access import Security, load_tokens
 from raftctl.credentials.certificate_folder import certificates_in
+from tests.messages import mentions
 
 
 @pytest.fixture
@@ -76,7 +77,7 @@ def tokens(here):
 def test_a_new_token_joins_the_others(raftctl, tokens, line):
     printed = raftctl(line)
     assert tokens.read_text() == f"# people\nadmin ann cert:client-ann.orders  # on call\n{NEW_BELOW}\n{printed.out}"
-    assert "certs/tokens to the nodes" in printed.err
+    assert "Copy certs/tokens" in printed.err
 
 
 @pytest.mark.slow
@@ -153,6 +154,14 @@ def test_the_last_admin_is_revoked_only_with_an_override(raftctl, tokens):
     raftctl("token create write shop")
     assert raftctl("token revoke ann -o json", code=5).error["rule_ids"] == ["admin-left"]
     assert "has no admin" in raftctl("token revoke ann --override admin-left").err
+
+
+def test_a_revocation_is_not_called_done_before_it_is_delivered(raftctl, here):
+    raftctl("cluster new orders 10.0.0.1")
+    raftctl("token create write shop")
+    revoked = raftctl("token revoke shop")
+    assert revoked.out.startswith("removed from certs/tokens")
+    assert mentions(revoked.err, "Nothing has changed on the nodes yet", "cluster apply")
 
 
 def test_the_list_says_that_it_is_not_that_of_the_nodes(raftctl, tokens):

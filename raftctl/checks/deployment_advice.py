@@ -1,0 +1,107 @@
+"""Advice that depends on how the nodes are deployed: how settings and credentials reach them, and how to get a new node.
+
+Nodes run as *services*, in pods, or are started by hand. Services get their files from the cluster's directory, so an
+edit there changes nothing until `cluster apply` has delivered it. Without a `folder`, that command finds the directory
+through the context.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+from raftctl.advice import DIR, HOST, NAME, URL, Advice, Command, Hint
+from raftctl.checks.diagnosis import DoctorInput
+from raftctl.cluster import pods
+from raftctl.cluster.models import Alarm
+from raftctl.cluster.observation import Observation
+from raftctl.credentials.renewal import FOLDER, in_folder
+from raftctl.text import quoted
+
+SIGHUP: Final = "then send SIGHUP to each process"
+REQUIRE_TLS: Final = 'write mode = "require" into [tls] of each node.toml'
+_CREDENTIALS_IN_POD: Final = "/etc/raft/secret/"
+_DEFAULT_FOLDER: Final = Path(FOLDER)
+_EDITS_OF_ALARMS: Final = {
+    "expired_accepted": "renew the expired certificates, and remove accept_expired from [tls] in every node.toml",
+    "tls_not_required": REQUIRE_TLS,
+    "insecure_anyone": "create a token for an admin, and set security.tokens in every node.toml",
+}
+_RENEWAL_ALARMS: Final = frozenset({"own_certificate_refused", "certificate_expires", "certificate_expired"})
+
+
+def to_change_settings(observed: Observation, edit: str, by_hand: Hint, folder: Path = _DEFAULT_FOLDER) -> Advice:
+    """Return how a change of settings takes effect.
+
+    Args:
+        edit: What to change. The sentence ends with the file, as in "remove X from every node.toml".
+        by_hand: The step after the edit, for nodes that were started by hand.
+    """
+    if observed.are_services:
+        on_machine = "if the plan shows that a machine keeps its own value, edit the file on that machine too"
+        return Advice(f"{edit} in the cluster's directory, then", in_folder(Command("cluster apply"), folder), on_machine)
+    if observed.is_in_pods:
+        return Advice(f"{edit}, which the chart writes from its values ({pods.SETTINGS})")
+    return Advice(Advice(edit), by_hand)
+
+
+def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[int] = ()) -> Advice:
+    """Return how a changed file reaches the nodes.
+
+    Args:
+        by_hand: The advice for nodes that are neither services nor pods. The path that each of `nodes` reads is added.
+        setting: The setting that names the file.
+    """
+    paths = {node: str(path) for node, one in facts.settings.items() if (path := one.settings.get(setting))}
+    apply = in_folder(Command("cluster apply"), facts.certificate_folder)
+    if facts.now.are_services:
+        return Advice(apply)
+    if facts.now.is_in_pods or any(path.startswith(_CREDENTIALS_IN_POD) for path in paths.values()):
+        return Advice(f"write the files in {facts.certificate_folder} to the Kubernetes secret ({pods.CREDENTIALS})")
+    if not facts.now.statuses:  # no node has told how it is deployed
+        return Advice(by_hand, "or, if the nodes are services", apply)
+    return Advice(by_hand, *(f"node {node} reads {quoted(paths[node])}" for node in nodes if node in paths))
+
+
+def to_install(observed: Observation) -> Advice:
+    """Return how a further machine gets an empty node. There is no advice unless the nodes are services."""
+    if not observed.are_services:
+        return Advice()
+    return Advice(Command("cluster new", observed.cluster or NAME, HOST), "then", Command("cluster apply", package=DIR))
+
+
+def to_grow(observed: Observation) -> Advice:
+    """Return how to get a further voter."""
+    add = Command("member add", HOST, voter=True)
+    return Advice(to_install(observed), "then" if observed.are_services else "start a new node, then", add)
+
+
+def to_replace(observed: Observation, node: int) -> Advice:
+    """Return how a node on another machine takes the place of a voter."""
+    if observed.are_services:
+        return Advice(to_install(observed), "then", Command("replace-node", node, with_=HOST))
+    return Advice(Command("replace-node", node, with_=URL))
+
+
+def after_removal(observed: Observation, nodes: Sequence[int]) -> list[str]:
+    """Return the lines of the plan that say what becomes of the machines of the removed nodes."""
+    if observed.are_services:
+        return ["the next `cluster apply` disables the service and the timers, and keeps the data"]
+    if len(nodes) > 1:
+        return ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
+    return [
+        f"afterwards, stop the process of node {nodes[0]}",
+        "keep its data directory until you are sure that you do not need it",
+    ]
+
+
+def fitted_hint(observed: Observation, alarm: Alarm) -> Advice:
+    """Return the hint of an alarm. A node advises changing its own files, but those of a service come from elsewhere."""
+    if not observed.are_services:
+        return alarm.advice
+    if alarm.code in _EDITS_OF_ALARMS:
+        return to_change_settings(observed, _EDITS_OF_ALARMS[alarm.code], by_hand=SIGHUP)
+    if alarm.code in _RENEWAL_ALARMS and alarm.advice.commands:  # without a command, raftctl has not issued it
+        return Advice(*alarm.advice.commands, "then", Command("cluster apply"))
+    return alarm.advice
