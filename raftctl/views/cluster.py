@@ -388,11 +388,10 @@ def cluster_data(observed: Observation) -> dict[str, Any]:
 
 
 def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
-    state = observed.state(node)
     data: dict[str, Any] = {
         "node_id": node.node_id,
         "role": observed.role(node.node_id),
-        "state": "learner" if state == "blank" else state,  # scripts rely on this value for a blank node
+        "state": observed.state(node),
         "management": node.management,
         "raft": node.raft or None,
         "lag": observed.lag(node.node_id) if node.node_id is not None else None,

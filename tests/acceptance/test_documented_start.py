@@ -186,6 +186,26 @@ def test_the_json_documents(script):
 
 @pytest.mark.full
 @needs_jq
+def test_the_fields_of_status(script):
+    section = sections("json.md")["The result of status"]
+    fields = [field for cell in re.findall(r"^\| (`.*?) \|", section, re.MULTILINE) for field in re.findall("`(.*?)`", cell)]
+    assert "nodes[].status.applied.index" in fields
+    script.run("raftctl dev up && raftctl purge-log --upto snapshot --all --yes")
+    status = script.data("raftctl status")
+    for field in fields:
+        values = [status]
+        for name in field.split("."):
+            values = (
+                [item for one in values for item in one[name[:-2]]] if name.endswith("[]") else [one[name] for one in values]
+            )
+        assert values, field
+    (applied,) = commands(section)
+    upto = int(script.run(applied).stdout)
+    assert script.data(f"raftctl purge-log --upto {upto} --node 2 --strict --yes")["effective"]["upto"] == upto
+
+
+@pytest.mark.full
+@needs_jq
 def test_the_samples_of_the_http_api(script):
     script.run("raftctl dev up")
     script.run("raftctl trigger snapshot --all")

@@ -10,6 +10,7 @@ import pytest
 from raftctl.commands.observe import status as command
 from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, timeout_of
 from tests.raftctl.killing import Clock
+from tests.raftctl.polls import BLANK
 
 PAUSED = httpx.ReadTimeout("paused")
 
@@ -20,6 +21,12 @@ def timeouts(cluster, monkeypatch):
     given = {1: [], 2: [], 3: []}
     cluster.hooks.append(lambda request: given[node_of(request)].append(timeout_of(request)))
     return given
+
+
+@pytest.mark.parametrize("command", ["status", "nodes"])
+def test_a_blank_node_is_not_called_a_learner(cluster, raftctl, command):
+    cluster.nodes[3].update(BLANK)
+    assert [one["state"] for one in raftctl(f"{command} -o json").data["nodes"]] == ["leader", "follower", "blank"]
 
 
 def test_a_status_poll_waits_a_second_for_a_node(cluster, raftctl, timeouts):
