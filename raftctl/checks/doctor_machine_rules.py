@@ -34,10 +34,11 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
         if _directory_may_be_old(facts):
             doubt = "unless a colleague has moved it"
             yield Diagnosis(Severity.WARN, f"{evidence}, {doubt}", Advice("with the latest copy of the directory", fix))
-        elif timer.has_token:
-            yield Diagnosis(Severity.WARN, f"{evidence}, and the timer's token is still valid", fix)
-        else:
-            yield Diagnosis(Severity.INFO, evidence, fix)
+            continue
+        if timer.has_token:
+            evidence += ", and the timer's token is still valid"
+        do_without = _apply(facts).with_options(**{f"{timer.name}_on": "none"})
+        yield Diagnosis(Severity.WARN, evidence, Advice(fix, "or, to do without that timer", do_without))
 
 
 def _directory_may_be_old(facts: DoctorInput) -> bool:

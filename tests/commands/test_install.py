@@ -352,6 +352,17 @@ def test_a_drop_in_of_the_backup_unit_outlasts_an_upgrade_and_is_reported(host):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_up", [True, False])
+def test_a_new_backup_timer_saves_at_once_if_its_node_is_up(host, is_up):
+    host.install()
+    (host.etc / "backup.token").write_text("secret")
+    host.calls.clear()
+    for _ in range(2):
+        host.ask(timers={"backups": True}, is_up=is_up)
+    assert host.calls == ["start"] * is_up + ["enable"]
+
+
+@pytest.mark.slow
 def test_the_timers_may_use_plaintext_for_as_long_as_the_node_may(host):
     def permitted():
         files = (host.root / "etc/systemd/system").glob("*.d/*.conf")

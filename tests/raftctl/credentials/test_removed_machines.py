@@ -168,7 +168,7 @@ def test_doctor_names_the_node_and_its_timer(world, monkeypatch):
     assert findings() == {"strangers": "warn", "lost-timers": "warn"}
     world.answer = msgspec.structs.replace(world.answer, node_id=9)
     world.folder.change_tokens(revoke=[TOKEN])
-    assert findings() == {"lost-timers": "info"}
+    assert findings() == {"lost-timers": "warn"}
     removals.record(world.folder, removals.Removals(), world.observed, {}, ["backups"])
     assert findings() == {}
 

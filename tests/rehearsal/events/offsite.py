@@ -24,7 +24,7 @@ EXAMPLE: Final = "orders-20261218T140007Z-18204.raftbackup"
 def copy(cluster: Cluster) -> str:
     """A copy fails and is made up for. Then the timer moves to another machine and back."""
     vault, host = arrange(cluster), cluster.hosts[1]
-    before = _saved(host)
+    before = _saved_when_idle(host)
     vault.run("systemctl", "stop", "ssh")
     cluster.operator.type(shown(PAGE, "Check the copies")[0], code=1)
     vault.run("systemctl", "start", "ssh")
@@ -86,7 +86,7 @@ def copy_now(cluster: Cluster, node: int = 1) -> str:
     """Run the timer's unit, check that all backups of the machine are copied, and return the name of the new one."""
     host = cluster.hosts[node]
     host.run("systemctl", "is-active", "raft-backup.timer")
-    before = _saved(host)
+    before = _saved_when_idle(host)
     for line in shown(PAGE, "Check the copies", {"10.0.0.1": host.address}):
         cluster.operator.type(line)
     listed = cluster.operator.type(shown(PAGE, RESTORE)[0]).splitlines()
@@ -94,6 +94,12 @@ def copy_now(cluster: Cluster, node: int = 1) -> str:
     require(saved - before, "the unit has saved no backup")
     require(copied == saved, f"the machine has {sorted(saved)}, but the copy has {sorted(copied)}")
     return max(saved - before)
+
+
+def _saved_when_idle(host: Host) -> set[str]:
+    """Return the backups once the unit has ended, because a timer that was just installed begins with a backup."""
+    host.run("sh", "-c", "while systemctl list-jobs --no-legend raft-backup.service | grep -q raft; do sleep 0.2; done")
+    return _saved(host)
 
 
 def _saved(host: Host) -> set[str]:
