@@ -183,6 +183,7 @@ def _plan_changes(
 def _write_machines(session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted) -> None:
     """Bring the directories and the context in line with the `typed` machines, and show the result."""
     creates_ca = not folder.certificate("ca").exists()
+    earlier_context = read_config().current_context
     # The block only collects files. At its end, the callbacks in `before_writing_files` run, and the files are written.
     with folder.together() as before_writing_files:
         present = machines_of(folder)
@@ -202,6 +203,10 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
             write_git_files(folder, name)
         # If the context cannot be saved, no file is written.
         before_writing_files.append(partial(_save_context, folder, name, admin, changes, dry_run=session.flags.dry_run))
+    if earlier_context and earlier_context != read_config().current_context:
+        session.output.note(
+            Advice(f"{name} is now the current context; to go back", Command("context use", earlier_context))
+        )
     if is_new_cluster:
         _warn_of_variable(session)
     _show_machines(session, folder, name, changes, creates_ca=creates_ca)
@@ -228,7 +233,8 @@ def _check_is_new(session: Session, name: str) -> None:
     if session.settings.flags.context:
         further = "to add a machine, name the cluster's certs/ with --dir; without one, start the node yourself (docs/raft-engine.md)"
     if name in contexts:
-        hint = Advice(Advice(further), "to begin again", Command("context remove", name))
+        second = "for a second cluster, such as one to rehearse a restore, choose another name"
+        hint = Advice(further, second, "only if that cluster is no longer needed", Command("context remove", name))
         raise CtlError("refused", f"context {name} already exists; nothing was written", hint=hint)
     for context in contexts:
         if (known := recall(context)) is not None and known.name == name:

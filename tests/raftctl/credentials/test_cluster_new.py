@@ -198,6 +198,16 @@ def test_any_text_is_a_machine_or_a_usage_error():
             assert not {*machine.host} & {*'"\n\\ /'}
 
 
+def test_a_switch_of_the_current_context_is_announced(raftctl, here):
+    assert "context use" not in raftctl(f"{NEW} --dry-run").err
+    assert "raftctl context use demo" in raftctl(NEW).err
+    assert "context use" not in raftctl(NEW).err
+
+
+def test_a_second_cluster_is_to_get_another_name(raftctl, here):
+    assert "choose another name" in raftctl("cluster new demo 10.0.0.1", code=5).err
+
+
 def test_the_next_command_names_the_context_if_another_is_current(raftctl, here):
     raftctl(NEW)
     formed()
