@@ -434,9 +434,8 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
     prose = session.output.prose
     headline = prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed)
     fixes = [one.likely_advice if session.output.is_brief else one.advice for one in report.found]
-    lines: list[Part] = [headline, "", *_finding_lines(session, report.found, fixes)]
-    if session.output.wide:
-        lines += _passed_lines(session, report)
+    passed = _passed_lines(session, report) if session.output.wide else []  # first, so that the fixes stay on the screen
+    lines: list[Part] = [headline, "", *passed, *_finding_lines(session, report.found, fixes)]
     if report.found or session.output.wide:
         lines.append("")
     problems = dict.fromkeys(title_of(one.rule) for one in report.found if one.severity is not Severity.INFO)

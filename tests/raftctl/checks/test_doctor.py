@@ -43,6 +43,12 @@ def test_all_rules_are_listed_when_asked_for(cluster, raftctl):
     assert "ok    quorum" in raftctl("doctor -o wide").out
 
 
+def test_the_passed_rules_do_not_push_the_fixes_off_the_screen(cluster, raftctl):
+    cluster.down[3] = REFUSED
+    shown = raftctl("doctor -o wide", code=10).out
+    assert shown.rindex("\nok  ") < shown.index("fix: ")
+
+
 @pytest.mark.parametrize(("cause", "severity"), [("a deploy", "info"), ("a rollback", "warn"), ("a member is down", "warn")])
 def test_attributes_that_are_set_aside_are_named_but_fail_no_ordinary_deploy(cluster, raftctl, cause, severity):
     cluster.nodes[2]["set_aside"] = {
