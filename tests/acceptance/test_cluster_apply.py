@@ -164,6 +164,8 @@ def test_a_sole_voter_gets_a_setting(machines):
     result = machines.apply("--override", "writes-go-on").data
     assert (result["restarted"], result["differences"]) == ([1], [planned])
     assert machines.apply().data["changed"] is False
+    *_, last = [one for one in machines.raftctl("history", "-o", "json").data["items"] if one["recorded"]]
+    assert (last["run"], last["outcome"], last["verified"]) == (result["run"], "done", True)
 
 
 @pytest.mark.parametrize("machines", [1], indirect=True)

@@ -45,7 +45,7 @@ def test_commands_for_all_keys_neither_see_nor_change_the_records(cluster, tmp_p
         assert "history" not in cluster.raftctl(*reading).stdout
     cluster.raftctl("kv", "delete", "--prefix", "", "--override", "not-all-keys", *CONFIRMED)
     assert records() == before
-    cluster.raftctl("backup", "restore-keys", backup, "--all", "--delete", *CONFIRMED)
+    cluster.raftctl("backup", "restore-keys", backup, "--all", "--delete-newer", *CONFIRMED)
     assert set(before) < set(records())
 
 
