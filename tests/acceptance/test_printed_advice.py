@@ -96,10 +96,9 @@ def test_the_rejoin_of_an_unreachable_host_ends_with_its_replacement(machines):
     switch_off(machines, 3)
     refused = machines.raftctl("rejoin-node", "3", *SURE, code=5)
     machines.add_machine(4)
-    host = f"{machines.network}4"
-    follow(machines, refused, "cluster new", HOST=host)
-    follow(machines, refused, "cluster apply", code=10, DIR="wheels")
-    follow(machines, refused, "replace-node", HOST=host)
+    machines.raftctl("cluster", "new", "orders", f"{machines.network}4")
+    machines.apply("--package", "wheels", code=10)
+    follow(machines, refused, "replace-node", URL=machines[4].url)
     assert machines[2].status()["membership"]["configs"] == [[1, 2, 4]]
 
 
