@@ -19,7 +19,7 @@ CLUSTER = OperationsCluster
 DRAIN = "drain 1 --yes"
 RESTART = "rolling-restart --yes"
 REPLACE = f"replace-node 3 --with {NEW} --yes --confirm demo"
-POINTS = {DRAIN: 48, RESTART: 80, REPLACE: 78}
+POINTS = {DRAIN: 52, RESTART: 80, REPLACE: 78}
 """More than a run has; a test says so if they grow."""
 EACH_POINT = [(line, point) for line, points in POINTS.items() for point in range(points)]
 
