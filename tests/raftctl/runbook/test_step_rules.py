@@ -240,7 +240,8 @@ def test_an_election_between_the_plan_and_the_lock_is_waited_out(cluster, raftct
 
 def test_a_transfer_waits_for_a_target_that_has_just_started(cluster, raftctl, clock):
     well_at = clock.now + 5.0
-    cluster.hooks.append(lambda _request: cluster.target(2).update(state="probe" if clock.now < well_at else "replicate"))
+    target = cluster.target(2)
+    cluster.hooks.append(lambda _request: target.update(state="probe" if clock.now < well_at else "replicate"))
     raftctl("transfer-leader --to 2 --yes --dry-run", code=5)
     raftctl("transfer-leader --to 2 --yes")
     assert cluster.leader == 2
