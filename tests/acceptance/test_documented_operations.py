@@ -36,7 +36,7 @@ FOLLOWED = {
         *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
         *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade the operating system"),
     ],
-    "upgrade.md": ["Upgrade node by node", "The way back"],
+    "upgrade.md": ["Upgrade node by node", "The way back", "Older releases"],
     "rejoin.md": ["rejoin-node", "Retired data"],
     "repairs.md": ["Automatic repairs", "On a timer"],
     "runbooks.md": [RESUMING, OWN],
@@ -49,7 +49,7 @@ FOLLOWED = {
 }
 """The sections on colleagues, rotation, moving, upgrades and timers are followed in test_documented_setup.py.
 
-The sections on reboots, repairs, Prometheus and the dashboard are not typed here.
+The sections on reboots, repairs, older releases, Prometheus and the dashboard are not typed here.
 """
 _numbers = itertools.count()
 
