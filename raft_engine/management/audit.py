@@ -55,6 +55,7 @@ class _Outcome(msgspec.Struct):
 
     code: str | None = None
     effective: Any = None
+    changed: bool | None = None
 
 
 class _RepeatedRefusals(msgspec.Struct):
@@ -114,7 +115,7 @@ class AuditLog:
             outcome = msgspec.json.decode(reply.body, type=_Outcome)
         took_ms = round((asyncio.get_running_loop().time() - change.begun) * 1000)
         await self._log_and_append(
-            id=change.id, event="end", status=reply.status, code=outcome.code, effective=outcome.effective, took_ms=took_ms
+            id=change.id, event="end", status=reply.status, **msgspec.structs.asdict(outcome), took_ms=took_ms
         )
 
     def record_refusal(self, scope: Scope, problem: ProblemError) -> None:

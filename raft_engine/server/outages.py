@@ -1,4 +1,4 @@
-"""Notes in the leader's audit log when a member stops answering, and when it answers again.
+"""Notes in the audit log when a node has no leader, and when a member stops answering the leader or answers again.
 
 A closed connection is no sign of that: a frozen or cut-off member keeps its connection, and a brief loss is no outage.
 """
@@ -6,7 +6,7 @@ A closed connection is no sign of that: a frozen or cut-off member keeps its con
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from raft_engine.api.raft import Raft
@@ -19,7 +19,7 @@ _INTERVAL_S: Final = 1.0
 
 
 class Outages:
-    """The silent members of one node, while it leads. `note` writes a line of the audit log."""
+    """The outages that one node sees. `note` writes a line of the audit log."""
 
     def __init__(self, note: Callable[..., None], election_timeout_ms: float) -> None:
         self._note = note
@@ -28,6 +28,10 @@ class Outages:
         """When each member last answered, or else when this node began to expect an answer."""
         self._silent: set[NodeId] = set()
         self._checked_at_ms = 0.0
+        self._expects_since_ms = 0.0
+        """When this node was last frozen or without a leader. It could expect no answer then."""
+        self._led_at_ms: float | None = None
+        self._has_noted_no_leader = False
 
     async def keep_checking(self, running_engine: Callable[[], Raft | None]) -> None:
         loop = asyncio.get_running_loop()
@@ -37,10 +41,23 @@ class Outages:
             self.check(None if raft is None else raft.metrics(), loop.time() * 1000)
 
     def check(self, metrics: RaftMetrics | None, now_ms: float) -> None:
-        ages_ms = _ages_of_answers_ms(metrics)
-        if now_ms - self._checked_at_ms >= self._outage_ms:  # this node was frozen, and has expected no answer meanwhile
-            self._heard_at_ms = {member: self._heard_at_ms[member] for member in self._silent}
+        was_frozen = now_ms - self._checked_at_ms >= self._outage_ms
         self._checked_at_ms = now_ms
+        lacks_leader = (
+            metrics is not None and metrics.leader is None and metrics.me.node_id in metrics.membership.membership.nodes
+        )
+        if was_frozen or lacks_leader:
+            self._expects_since_ms = now_ms
+        if not lacks_leader:
+            self._led_at_ms, self._has_noted_no_leader = now_ms, False
+            self._check_members(_ages_of_answers_ms(metrics), now_ms)
+        elif self._led_at_ms is None:
+            self._led_at_ms = now_ms
+        elif now_ms - self._led_at_ms >= self._outage_ms and not self._has_noted_no_leader:
+            self._has_noted_no_leader = True
+            self._note("no_leader", silent_ms=round(now_ms - self._led_at_ms))
+
+    def _check_members(self, ages_ms: Mapping[NodeId, float | None], now_ms: float) -> None:
         self._heard_at_ms = {member: self._heard_at_ms.get(member, now_ms) for member in ages_ms}
         self._silent &= ages_ms.keys()
         for member, age_ms in ages_ms.items():
@@ -50,7 +67,7 @@ class Outages:
                 if member in self._silent:
                     self._silent.remove(member)
                     self._note("member_back", member=member, silent_ms=round(silent_ms))
-            elif silent_ms >= self._outage_ms and member not in self._silent:
+            elif min(silent_ms, now_ms - self._expects_since_ms) >= self._outage_ms and member not in self._silent:
                 self._silent.add(member)
                 self._note("member_silent", member=member, silent_ms=round(silent_ms))
 

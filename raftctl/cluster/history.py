@@ -84,6 +84,7 @@ class _Line(msgspec.Struct, frozen=True):
     status: int = 0
     code: str = ""
     effective: dict[str, object] = {}
+    changed: bool = True
     version: str = ""
     granted: list[str] = []
     revoked: list[str] = []
@@ -444,11 +445,12 @@ def _action(requests: Sequence[_Request]) -> Event:
     """Return the event for the requests of one command."""
     first = requests[0].begin
     served = _served(requests)
+    changed_nothing = all(end is not None and end.status == 200 and not end.changed for _begin, end in served)
     event = Event(
         at=first.at,
         kind="action",
         node=served[0].begin.node,
-        what=_action_text(first, served),
+        what=_action_text(first, served) + (" (nothing to change)" if changed_nothing and not first.run else ""),
         outcome=_overall_outcome(served),
         command=_typed_command(first) if _is_step_of_run(first) else None,
         invocation=first.invocation or None,
@@ -461,6 +463,8 @@ def _action_text(first: _Line, served: Sequence[_Request]) -> str:
     typed = _typed_command(first)
     if _is_step_of_run(first) or not typed:
         return _described(first)
+    if first.path.startswith("/v1/backup"):
+        return f"{typed} began"  # no node learns whether the file was saved
     if _leaves_nodes_unnamed(typed, first.path):
         nodes = sorted({request.begin.node for request in served})
         return f"{typed} on {node_list(nodes)}"
@@ -536,6 +540,9 @@ def _local_events(lines: Iterable[_Line]) -> Iterator[Event]:
         elif line.event == "member_silent":
             what = f"node {line.member} has not answered the leader for {human_seconds(line.silent_ms / 1000)}"
             yield Event(at=line.at, kind="outage", node=line.member, what=what)
+        elif line.event == "no_leader":
+            what = f"node {line.node} has had no leader for {human_seconds(line.silent_ms / 1000)}"
+            yield Event(at=line.at, kind="outage", node=line.node, what=what)
         elif line.event == "member_back":
             what = f"node {line.member} answers again, after {human_seconds(line.silent_ms / 1000)}"
             yield Event(at=line.at, kind="outage", node=line.member, what=what)

@@ -51,7 +51,7 @@ def parse_past_time(text: str, name: str, now: datetime) -> datetime:
             zone = of_day.tzinfo or UTC
             moment = datetime.combine(now.astimezone(zone).date(), of_day, zone).astimezone(UTC)
             return moment if moment <= now else moment - timedelta(days=1)
-    except (ValueError, OverflowError) as error:
+        return now - timedelta(seconds=parse_duration(text, name))
+    except (ValueError, OverflowError, CtlError) as error:
         hint = "write an age such as 12h, or a time such as 22:00, 22:00+01:00 or 2026-12-24T22:00"
         raise CtlError("usage", f"{name}: {text!r} is not a time", hint=hint) from error
-    return now - timedelta(seconds=parse_duration(text, name))

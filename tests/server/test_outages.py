@@ -1,4 +1,4 @@
-"""The leader's notes about members that do not answer."""
+"""A node's notes about members that do not answer, and about a missing leader."""
 
 from __future__ import annotations
 
@@ -39,3 +39,19 @@ def test_silence_is_no_outage_if_no_answer_was_due(excuse):
 
 def test_a_leader_that_was_frozen_blames_no_member():
     assert notes_of([(0, 0), (20, 20_000), (21, 0)]) == []
+
+
+def test_a_loss_of_quorum_is_noted_and_counts_toward_the_outage_of_a_member():
+    notes = []
+    outages = Outages(lambda event, silent_ms, member=None: notes.append((event, member, silent_ms)), 300)
+
+    def leading(*ages_ms):
+        targets = [SimpleNamespace(peer=None, last_ack_ms_ago=age_ms) for age_ms in ages_ms]
+        return leader_metrics(replication=dict(enumerate(targets, 2)))
+
+    alone = leader_metrics(leader=None, replication=None)
+    for second, metrics in enumerate(
+        [leading(0, 0), *[alone] * 20, leading(None, None), *[leading(0, None)] * 9, leading(0, 0)]
+    ):
+        outages.check(metrics, second * 1000)
+    assert notes == [("no_leader", None, 3000), ("member_silent", 3, 23_000), ("member_back", 3, 31_000)]

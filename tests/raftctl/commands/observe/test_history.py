@@ -116,6 +116,25 @@ def test_a_removal_before_the_first_record_makes_the_history_incomplete(cluster,
     assert (is_complete, recorded_at and line(recorded_at, 0, "")["at"]) == (data["complete"], data["complete_since"])
 
 
+def test_a_command_that_changed_nothing_says_so():
+    log = [
+        *action(1, 1, "/v1/trigger/snapshot", {"changed": True}, command="purge-log --node 1 # a"),
+        *action(3, 1, "/v1/trigger/purge-log", {"changed": False}, command="purge-log --node 1 # a"),
+        *action(5, 1, "/v1/trigger/purge-log", {"changed": False}, command="purge-log --node 1 # b"),
+    ]
+    assert ["purge-log --node 1", "purge-log --node 1 (nothing to change)"] == [event.what for event in merged([log])]
+
+
+def test_a_backup_is_not_called_saved_because_a_node_has_begun_it():
+    [event] = merged([action(1, 1, "/v1/backup-stream", {}, command="backup save nightly # a")])
+    assert event.what == "backup save nightly began"
+
+
+def test_a_missing_leader_is_an_outage():
+    [event] = merged([[line(1, 2, "no_leader", silent_ms=3000)]])
+    assert ("outage", 2) == (event.kind, event.node)
+
+
 def test_an_outage_is_listed_under_the_silent_node():
     log = [line(1, 1, "member_silent", member=3, silent_ms=3000), line(18, 1, "member_back", member=3, silent_ms=20_000)]
     assert [("outage", 3)] * 2 == [(event.kind, event.node) for event in merged([log])]
