@@ -363,6 +363,20 @@ def test_a_new_backup_timer_saves_at_once_if_its_node_is_up(host, is_up):
 
 
 @pytest.mark.slow
+def test_a_backup_that_does_not_start_does_not_fail_the_installation(host, monkeypatch):
+    def masked(words, **options):
+        if words[-1] == "raft-backup.service" and "start" in words:
+            return SimpleNamespace(returncode=1, stdout="", stderr="Unit raft-backup.service is masked.")
+        return systemd(words, **options)
+
+    host.install()
+    systemd = subprocess.run
+    monkeypatch.setattr(subprocess, "run", masked)
+    host.ask(timers={"backups": True}, is_up=True)
+    assert "raft-backup.timer" in host.enabled
+
+
+@pytest.mark.slow
 def test_the_timers_may_use_plaintext_for_as_long_as_the_node_may(host):
     def permitted():
         files = (host.root / "etc/systemd/system").glob("*.d/*.conf")

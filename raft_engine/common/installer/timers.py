@@ -98,7 +98,7 @@ def _put_timer(request: Request, name: str, timer: Timer, unit: str, changes: Ch
     if is_wanted and _should_write_context(context_text, request.endpoints):
         changes.put(context_file, _context_of(timer, report.settings, request.endpoints))
     if name == "backups" and is_wanted and not is_on and request.is_up:  # the last backup may be gone with its machine
-        changes.add("start a backup", partial(run, "systemctl", "start", "--no-block", "raft-backup.service"))
+        changes.add("start a backup", partial(run, "systemctl", "start", "--no-block", "raft-backup.service", check=False))
     if is_wanted != is_on:
         verb = "enable" if is_wanted else "disable"
         changes.add(f"{verb} {unit}", partial(run, "systemctl", verb, "--now", unit))
