@@ -26,8 +26,10 @@ _DEFAULT_FOLDER: Final = Path(FOLDER)
 _EDITS_OF_ALARMS: Final = {
     "expired_accepted": "renew the expired certificates, and remove accept_expired from [tls] in every node.toml",
     "tls_not_required": REQUIRE_TLS,
+    "insecure_plaintext": 'write [tls] with mode = "require" into each node.toml',
     "insecure_anyone": "create a token for an admin, and set security.tokens in every node.toml",
 }
+_UNDELIVERED_ALARMS: Final = frozenset({"tokens_not_loaded", "certificates_not_loaded", "settings_need_process"})
 _RENEWAL_ALARMS: Final = frozenset({"own_certificate_refused", "certificate_expires", "certificate_expired"})
 
 
@@ -102,6 +104,8 @@ def fitted_hint(observed: Observation, alarm: Alarm) -> Advice:
         return alarm.advice
     if alarm.code in _EDITS_OF_ALARMS:
         return to_change_settings(observed, _EDITS_OF_ALARMS[alarm.code], by_hand=SIGHUP)
+    if alarm.code in _UNDELIVERED_ALARMS:
+        return Advice("to put the files of the cluster's directory into effect", Command("cluster apply"))
     if alarm.code in _RENEWAL_ALARMS and alarm.advice.commands:  # without a command, raftctl has not issued it
         return Advice(*alarm.advice.commands, "then", Command("cluster apply"))
     return alarm.advice

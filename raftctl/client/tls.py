@@ -154,7 +154,8 @@ def _renewal(why: Explanation, certificate: Certificate, host: str, files: Tls) 
             Advice("use a host name that the certificate lists"),
             f"if node {node} has moved to {host}",
             in_folder(Command("cert node", f"{node}={host}", renew=True), folder),
-            Advice(f"if you have done that, copy node-{node}.crt and node-{node}.key to the node"),
+            Advice("if you have done that, and the node is a service", in_folder(Command("cluster apply"), folder)),
+            Advice(f"any other node needs a copy of node-{node}.crt and node-{node}.key"),
         )
     return NO_ADVICE
 

@@ -470,9 +470,13 @@ def test_files_reach_services_only_through_cluster_apply(cluster, raftctl, rule,
         assert "cluster apply" in fix or not NEEDS_DELIVERY.search(fix), fix
 
 
-def test_the_hint_of_a_service_about_its_own_files_leads_through_cluster_apply(cluster, raftctl):
+@pytest.mark.parametrize(
+    "code",
+    ["expired_accepted", "insecure_plaintext", "tokens_not_loaded", "certificates_not_loaded", "settings_need_process"],
+)
+def test_the_hint_of_a_service_about_its_own_files_leads_through_cluster_apply(cluster, raftctl, code):
     as_services(cluster)
-    cluster.nodes[2]["alarms"] = [{"code": "expired_accepted", "detail": "", "hint": "then send SIGHUP", "node": 2}]
+    cluster.nodes[2]["alarms"] = [{"code": code, "detail": "", "hint": "then send SIGHUP", "node": 2}]
     for line in ("status", "status -o json"):
         shown = raftctl(line).out
         assert ("cluster apply" in shown, "SIGHUP" in shown) == (True, False)
