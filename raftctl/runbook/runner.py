@@ -714,7 +714,7 @@ def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: st
     data = {"command": runbook.name, "cluster": cluster, "node": runbook.node, "outcome": "done", "changed": False}
     view = [printable(f"{why[:1].upper()}{why[1:]}. Nothing is left to do.")]
     if session.exit_code == ExitCode.DEGRADED:
-        session.output.warn("that run could not prove that the data is equal", see("verify digest"))
+        session.output.warn("no run is known to have proved that the data is equal", see("verify digest"))
     session.output.show("receipt", data | fields_of_result(run_id) | {"message": why}, view, names=[run_id])
 
 
@@ -940,7 +940,8 @@ def _ending_elsewhere(run: Run, observed: Observation) -> _Ending | None:
     if successor is not None:
         return _ending_by(successor, run.run_id)
     why = run.runbook.why_needless(run, observed)
-    return _Ending(_FINISHED_ELSEWHERE, f"{why} since run {run.run_id} began") if why else None
+    # No record tells whether that work was compared.
+    return _Ending(_FINISHED_ELSEWHERE, f"{why} since run {run.run_id} began", ExitCode.DEGRADED) if why else None
 
 
 def _check_rest(run: Run, plan: Plan) -> None:

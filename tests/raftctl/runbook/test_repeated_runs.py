@@ -115,7 +115,7 @@ def test_a_rebuild_that_left_no_record_is_seen_on_the_node(cluster, raftctl, kil
     killer.kills(REJOIN, "before barrier#2")
     colleague(f"{REJOIN} --override no-lock")
     del cluster.keys[PAST_RUNS_KEY]
-    assert (killer.go_on("resume").data["changed"], cluster.wipes) == (False, 1)
+    assert (killer.go_on("resume", code=10).data["changed"], cluster.wipes) == (False, 1)
 
 
 def test_a_node_that_is_damaged_since_the_colleague_finished_is_rebuilt(cluster, raftctl, killer, colleague):
