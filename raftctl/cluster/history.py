@@ -26,7 +26,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raft_engine.common.history_keys import HISTORY_PREFIX
-from raftctl.cluster.command_record import RECORDS_KEPT, UNFINISHED, CommandRecord
+from raftctl.cluster.command_record import UNFINISHED, CommandRecord
 from raftctl.text import are, human_seconds, listed, node_list
 
 KINDS: Final = ("election", "members", "action", "start", "outage")
@@ -195,7 +195,7 @@ def _with_records(actions: Sequence[Event], records: Iterable[CommandRecord], re
     commands = {}
     for record in records:
         event = audited.get(record.invocation) or _recorded_command(record, authors.get(record.invocation))
-        outcome = event.outcome if record.outcome == UNFINISHED else record.outcome
+        outcome = event.outcome if record.outcome == UNFINISHED and not record.run else record.outcome
         commands[record.invocation] = msgspec.structs.replace(
             event, outcome=outcome, recorded=True, ended_at=record.ended_at or None
         )
@@ -218,15 +218,17 @@ def _recorded_command(record: CommandRecord, request: _Line | None) -> Event:
     return _with_operator(event, request)
 
 
-def has_lost_commands(logs: Iterable[Iterable[Mapping[str, object]]], records: Sequence[CommandRecord]) -> bool:
-    """Return whether commands from before the oldest record are known to be missing, or to have been on a lost disk."""
-    if len(records) >= RECORDS_KEPT:
-        return True
+def last_loss_of_logs(logs: Iterable[Iterable[Mapping[str, object]]]) -> str:
+    """Return when a member last left or lost its disk, or the cluster was restored or recovered. It is "" if never."""
     lines = _lines_by_time(logs)
-    changes_of_members = [line for line in lines if line.event == "membership_committed"]
-    if records:
-        changes_of_members = [line for line in changes_of_members if line.at < records[0].began_at]
-    return any(line.readmitted or {*line.voters_before} - {*line.voters, *line.learners} for line in changes_of_members)
+    restores = [end for begin, end in _succeeded(_requests_in(lines)) if begin.path == "/v1/new-cluster"]
+    recoveries = [line for line in lines if line.event == "command" and line.command == "new-cluster"]
+    losses = [
+        line
+        for line in _one_line_per_event(lines)
+        if line.readmitted or {*line.voters_before, *line.learners_before} - {*line.voters, *line.learners}
+    ]
+    return max((line.at for line in (*restores, *recoveries, *losses)), default="")
 
 
 def _lines_by_time(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[_Line]:

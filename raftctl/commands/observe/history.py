@@ -7,7 +7,8 @@ from datetime import UTC, datetime
 from typing import Annotated
 
 from raftctl.actions.reports.node_reports import Reports, read_records
-from raftctl.cluster.history import KINDS, Event, clock_conflicts, has_lost_commands, merged
+from raftctl.cluster.command_record import RECORDS_KEPT
+from raftctl.cluster.history import KINDS, Event, clock_conflicts, last_loss_of_logs, merged
 from raftctl.cluster.models import AuditLines
 from raftctl.commands.options import option
 from raftctl.config.durations import parse_past_time
@@ -55,10 +56,10 @@ def history(
     for text in clock_warnings:
         session.output.warn(text)
     may_have_cut_by_wrong_time = since is not None and bool(clock_warnings)
-    complete_since = max([records[0].began_at, *_oldest_of_shortened(logs.found).values()]) if records else None
-    begins_earlier = complete_since is None or complete_since > begin
-    may_lack_commands = begins_earlier and has_lost_commands(lines_of_nodes, records)
-    may_lack_events = has_incomplete_logs or may_have_cut_by_wrong_time or may_lack_commands
+    lost_at = last_loss_of_logs(lines_of_nodes)
+    complete_since = max(records[0].began_at, lost_at, *_oldest_of_shortened(logs.found).values()) if records else None
+    has_displaced_records = len(records) >= RECORDS_KEPT and records[0].began_at > begin
+    may_lack_events = has_incomplete_logs or may_have_cut_by_wrong_time or has_displaced_records or lost_at > begin
     kinds = kind or KINDS
     matching = [one for one in merged(lines_of_nodes, records) if one.at >= begin and one.kind in kinds]
     events = _shortened(session, matching, limit, has_since=since is not None)
@@ -103,7 +104,7 @@ def _note_start(session: Session, complete_since: str | None, begin: str) -> Non
     if complete_since is None:
         session.output.note("the cluster has recorded no command, so this is only what the present members have logged")
     elif complete_since > begin:
-        session.output.note(f"complete since {_time_text(complete_since)} UTC; earlier commands may be missing")
+        session.output.note(f"complete since {_time_text(complete_since)} UTC; earlier events may be missing")
 
 
 def _time_text(at: str) -> str:

@@ -103,17 +103,32 @@ def test_the_records_of_0_10_stay_readable_beside_foreign_values(cluster, raftct
     ]
 
 
-@pytest.mark.parametrize(
-    ("recorded_at", "since", "is_complete"),
-    [(None, "", False), (1, "", True), (9, "", False), (9, "--since 2026-01-01T00:00:10", True)],
-)
-def test_a_removal_before_the_first_record_makes_the_history_incomplete(cluster, raftctl, recorded_at, since, is_complete):
-    removal = line(5, 1, "membership_committed", term=2, index=9, voters=[1, 2, 3], voters_before=[1, 2, 3, 4])
-    recorded(cluster, n1=[removal], n2=[], n3=[])
+def test_a_killed_run_is_not_called_done_for_the_request_before_it(cluster, raftctl):
+    recorded(cluster, n1=action(2, 1, "/v1/new-cluster", {}, command="backup restore b # 1a"))
+    store_record(cluster, 1, "backup restore b", run="r-1")
+    assert ["unfinished"] == [one["outcome"] for one in raftctl("history -o json").data["items"]]
+
+
+LOSSES = {
+    "voter": [line(5, 1, "membership_committed", term=2, index=9, voters=[1, 2, 3], voters_before=[1, 2, 3, 4])],
+    "learner": [line(5, 1, "membership_committed", term=2, index=9, voters=[1], voters_before=[1], learners_before=[4])],
+    "restore": action(4, 1, "/v1/new-cluster", {}),
+    "recovery": [line(5, 1, "command", command="new-cluster")],
+}
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+@pytest.mark.parametrize(("recorded_at", "complete_since"), [(None, None), (1, 5), (9, 9)])
+def test_the_history_is_complete_only_after_the_last_lost_log(cluster, raftctl, loss, recorded_at, complete_since):
     if recorded_at:
-        store_record(cluster, recorded_at, "member remove 4")
-    data = raftctl(f"history {since} -o json").data
-    assert (is_complete, recorded_at and line(recorded_at, 0, "")["at"]) == (data["complete"], data["complete_since"])
+        store_record(cluster, recorded_at, "drain 3")
+    for since, is_complete in (("", False), ("--since 2026-01-01T00:00:10", True)):
+        recorded(cluster, n1=LOSSES[loss], n2=[], n3=[])
+        data = raftctl(f"history {since} -o json").data
+        assert (is_complete, complete_since and line(complete_since, 0, "")["at"]) == (
+            data["complete"],
+            data["complete_since"],
+        )
 
 
 def test_a_command_that_changed_nothing_says_so():
