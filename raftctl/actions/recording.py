@@ -7,8 +7,7 @@ sees the command's changes, and decides when the record is written:
 - A run is recorded before its first change too, so that it shows if its process is killed.
 - A permission to revert is recorded only beforehand, because the next entry would end it.
 
-A record has a time limit of its own, and its failure is only a warning. The `kv` commands leave none, because
-applications run them, often and without the role `operate`.
+A record has a time limit of its own, and its failure is only a warning.
 """
 
 from __future__ import annotations
@@ -64,6 +63,7 @@ class _Recorder:
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._key = b""
         self._is_stored = False
         self._why_not_begun = ""
 
@@ -98,9 +98,7 @@ class _Recorder:
 
     def _needs_record(self) -> bool:
         session = self._session
-        if not session.has_client or not reaches_cluster(session.command) or session.command.startswith("kv "):
-            return False
-        return session.settings.engine is not Engine.ETCD
+        return session.has_client and reaches_cluster(session.command) and session.settings.engine is not Engine.ETCD
 
     def _store(self, outcome: str) -> str:
         """Write the record. Return why the cluster has not taken it, if that is worth a warning."""
@@ -134,9 +132,10 @@ class _Recorder:
             return "no quorum takes writes"
         client = self._session.engine
         record = self._record(outcome)
+        self._key = self._key or (record.key_of_fix if self._session.flags.is_fix else record.key)
         # The list comes first, so that a node which cannot list the records gets none that nobody would delete.
-        surplus = [] if self._is_stored else _surplus(client.record_revisions(), record.key)
-        client.put_record(record.key, msgspec.to_builtins(record))
+        surplus = [] if self._is_stored else _surplus(client.record_revisions(), self._key)
+        client.put_record(self._key, msgspec.to_builtins(record))
         self._is_stored = True
         with suppress(CtlError):  # the next command deletes them
             for key in surplus:

@@ -79,12 +79,11 @@ class UnconfirmedChanges:
         """The requests with an unknown outcome, as an ordered set."""
 
     def begin(self, *, records_first: bool) -> None:
-        """Note that a change is about to begin. Only the first call counts."""
-        if self.began_at:
-            return
-        self.began_at = now_text()
+        """Note that a change is about to begin. The command is recorded before one change at most."""
+        self.began_at = self.began_at or now_text()
         if records_first:
-            self.on_begin()
+            record, self.on_begin = self.on_begin, lambda: None
+            record()
 
     def begin_on_machine(self) -> None:
         """Note that a change is about to begin which no request shows, such as a command over ssh."""

@@ -8,6 +8,7 @@ Source: docs/internals/formats.md.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -47,6 +48,12 @@ class CommandRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     def key(self) -> bytes:
         time = self.began_at[:19].replace("-", "").replace(":", "")
         return HISTORY_PREFIX + f"{time}Z-{self.invocation}".encode()
+
+    @property
+    def key_of_fix(self) -> bytes:
+        """The key under `doctor --fix`. A timer may repeat a fix each minute, so the attempts of a day share a key."""
+        fix = zlib.crc32(f"{self.command} {self.run}".encode())
+        return HISTORY_PREFIX + f"{self.began_at[:10].replace('-', '')}-{fix:08x}".encode()
 
 
 def now_text() -> str:

@@ -45,7 +45,8 @@ def test_the_kv_commands_work_inside_the_prefixes_and_name_them_outside(make_clu
         cluster.raftctl("kv", *line.split())
     assert cluster.raftctl("kv", "get", "shop/a", "-o", "json").data["value"] == "1"
     inside = export_of(tmp_path / "inside", "jobs/a", "shop/a", "shop/c")
-    assert cluster.raftctl("kv", "import", inside, "--yes", "-o", "json").data["written"] == 3
+    imported = cluster.raftctl("kv", "import", inside, "--yes", "-o", "json")
+    assert (imported.data["written"], "not recorded" in imported.stdout) == (3, False)
     assert cluster.raftctl("kv", "list", "shop/", "--count", "-o", "json").data["count"] == 2
     assert cluster.raftctl("kv", "usage", "-o", "json").data["keys"] == 3
     assert (

@@ -6,6 +6,7 @@ import httpx
 import msgspec
 import pytest
 
+from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.command_record import RECORDS_KEPT, CommandRecord, records_in
 from tests.raftctl.fake_cluster import problem, url
 from tests.raftctl.killing import the_run
@@ -20,8 +21,11 @@ def records(cluster) -> list[CommandRecord]:
     return records_in((key, *item) for key, item in cluster.records.items())
 
 
-@pytest.mark.parametrize("typed", ["trigger snapshot", "transfer-leader --to 2", "rolling-restart --only 2", "drain 3"])
+@pytest.mark.parametrize(
+    "typed", ["trigger snapshot", "transfer-leader --to 2", "rolling-restart --only 2", "drain 3", "kv delete --prefix a"]
+)
 def test_a_change_leaves_one_record(cluster, raftctl, typed):
+    cluster.keys[b"a"] = (b"", 5)
     raftctl(f"{typed} {CONFIRMED} --reason why")
     [record] = records(cluster)
     assert (typed, "why", "done") == (record.command, record.reason, record.outcome)
@@ -37,7 +41,8 @@ def test_a_change_leaves_one_record(cluster, raftctl, typed):
         "trigger snapshot --dry-run",
         "trigger transfer-leader --to 1 --yes",
         "kv put a b",
-        f"kv delete --prefix a {CONFIRMED}",
+        "kv delete a",
+        f"kv delete --prefix b {CONFIRMED}",
     ],
 )
 def test_reads_writes_of_keys_and_idle_commands_leave_none(cluster, raftctl, typed):
@@ -90,6 +95,29 @@ def test_a_record_that_is_refused_is_only_a_warning(cluster, raftctl):
     cluster.record_refusal = problem(507, "no_space")
     [warning] = raftctl("trigger snapshot -o json").document["warnings"]
     assert "audit log" in warning
+
+
+def test_a_bulk_change_by_the_role_write_has_no_warning(cluster, raftctl):
+    cluster.keys[b"a"] = (b"", 5)
+    cluster.record_refusal = problem(403, "forbidden")
+    assert raftctl(f"kv delete --prefix a {CONFIRMED} -o json").document["warnings"] == []
+
+
+def test_a_fix_that_a_timer_repeats_displaces_no_other_record(cluster, raftctl, monkeypatch):
+    monkeypatch.setattr("raftctl.client.unconfirmed_changes.now_text", lambda: "2026-01-01T00:00:00.000Z")
+    for _ in range(2):
+        cluster.nodes[3] |= {"stopped": True, "state": "shutdown"}
+        assert raftctl(f"doctor --fix {CONFIRMED} -o json", code=None).data["fixes"]
+    assert (2, ["member start 3"]) == (len(cluster.record_writes), [record.command for record in records(cluster)])
+
+
+def test_a_run_that_follows_another_change_is_recorded_before_its_own():
+    changes, runs = UnconfirmedChanges(), []
+    changes.on_begin = lambda: runs.append(changes.run)
+    for changes.run, path in (("", "new-cluster"), ("r-1", "membership/learners"), ("r-1", "membership/voters")):
+        with changes.track("POST", f"{url(1)}/v1/{path}") as answered:
+            answered(200)
+    assert runs == ["r-1"]
 
 
 def test_without_a_quorum_no_record_is_sent(cluster, raftctl):

@@ -65,7 +65,7 @@ def deletion(deleted, kept=(), following=None):
 def test_the_leader_deletes_a_prefix_up_to_the_revision_that_the_plan_saw(cluster, keys, raftctl):
     asked = []
     cluster.hooks.append(
-        lambda request: asked.append(request.url.query.partition(b"&timeout")[0]) if request.method != "GET" else None
+        lambda request: asked.append(request.url.query.partition(b"&timeout")[0]) if request.method == "DELETE" else None
     )
     lost = httpx.ReadError("the reply is lost")
     cluster.answers("/v1/kv", deletion(1, [b"a/0"], b"a/1"), lost, deletion(0), method="DELETE")
