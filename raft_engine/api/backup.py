@@ -25,6 +25,7 @@ from raft_engine.api.backup_stream import BackupStream
 from raft_engine.common.system.cleanup import on_error
 from raft_engine.common.system.pacer import ReadPacer, awaited
 from raft_engine.common.system.threads import in_thread
+from raft_engine.common.texts.wording import utc_text
 from raft_engine.errors import Refused, Stopped, StorageError
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.views import View
@@ -354,7 +355,7 @@ def kind_of(state_machine: StateMachine) -> str:
 
 
 def _timestamp() -> str:
-    return Files().utc_now().isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return utc_text(Files().utc_now())
 
 
 def _close_unwanted(making: asyncio.Future[_AnyBackup]) -> None:

@@ -11,6 +11,7 @@ import msgspec
 
 from raft_engine.commands.messages import say
 from raft_engine.common.texts.text import printable_json
+from raft_engine.common.texts.wording import utc_text
 from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
 
@@ -22,7 +23,7 @@ def note_change(directory: Path, node_id: NodeId, command: str, **facts: object)
         command: The name of the command of `raft-engine`.
         facts: What the command was asked to do, and what it did. Values that are None, false, zero or empty are left out.
     """
-    at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    at = utc_text(datetime.now(UTC))
     line = {"at": at, "node": node_id, "event": "command", "who": _user(), "by": "user", "command": command}
     known = {name: fact for name, fact in facts.items() if fact}
     try:

@@ -23,6 +23,7 @@ from raft_engine.common.settings.token_lines import shown_prefixes
 from raft_engine.common.system.tasks import Tasks
 from raft_engine.common.system.threads import in_daemon_thread
 from raft_engine.common.texts.text import printable_json
+from raft_engine.common.texts.wording import utc_text
 from raft_engine.management.authentication import Caller
 from raft_engine.management.protocol.access import Security, Token
 from raft_engine.management.protocol.problems import ProblemError
@@ -202,7 +203,7 @@ class AuditLog:
             await asyncio.wait(tasks, timeout=WRITE_S)
 
     def _line(self, facts: dict[str, object]) -> str:
-        at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        at = utc_text(datetime.now(UTC))
         given = {name: fact for name, fact in facts.items() if fact is not None}
         return printable_json(msgspec.json.encode({"at": at, "node": self._node_id} | given).decode())
 

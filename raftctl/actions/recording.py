@@ -14,15 +14,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
 
+from raft_engine.common.texts.wording import utc_text
 from raftctl import signals
 from raftctl.checks.trigger_rules import has_working_leader
 from raftctl.client.progress import await_last_entry
 from raftctl.client.unconfirmed_changes import operator_and_host
-from raftctl.cluster.command_record import RECORDS_KEPT, UNFINISHED, CommandRecord, now_text, shortened
+from raftctl.cluster.command_record import RECORDS_KEPT, UNFINISHED, CommandRecord, shortened
 from raftctl.cluster.observation import Observation
 from raftctl.command_table import reaches_cluster
 from raftctl.config.settings import Engine
@@ -151,7 +153,7 @@ class _Recorder:
             began_at=changes.began_at,
             reason=shortened(changes.reason),
             run=shortened(changes.run),
-            ended_at="" if outcome == UNFINISHED else now_text(),
+            ended_at="" if outcome == UNFINISHED else utc_text(datetime.now(UTC)),
             outcome=outcome,
         )
 

@@ -11,11 +11,12 @@ import re
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Final
 
+from raft_engine.common.texts.wording import utc_text
 from raftctl.advice import Advice, Command
-from raftctl.cluster.command_record import now_text
 from raftctl.cluster.history import ID_SEPARATOR
 from raftctl.errors import CtlError
 from raftctl.text import listed
@@ -80,7 +81,7 @@ class UnconfirmedChanges:
 
     def begin(self, *, records_first: bool) -> None:
         """Note that a change is about to begin. The command is recorded before one change at most."""
-        self.began_at = self.began_at or now_text()
+        self.began_at = self.began_at or utc_text(datetime.now(UTC))
         if records_first:
             record, self.on_begin = self.on_begin, lambda: None
             record()

@@ -11,7 +11,6 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
@@ -54,11 +53,6 @@ class CommandRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
         """The key under `doctor --fix`. A timer may repeat a fix each minute, so the attempts of a day share a key."""
         fix = zlib.crc32(f"{self.command} {self.run}".encode())
         return HISTORY_PREFIX + f"{self.began_at[:10].replace('-', '')}-{fix:08x}".encode()
-
-
-def now_text() -> str:
-    """Return the time in the form of the audit logs."""
-    return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def shortened(text: str) -> str:

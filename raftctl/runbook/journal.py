@@ -55,6 +55,7 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress
 from raft_engine.common.system.durable import sync_directory
+from raft_engine.common.texts.wording import utc_text
 from raftctl.advice import NO_ADVICE, RUN, Advice, Command, see
 from raftctl.config.locking import exclusive, replace_file, write_synced
 from raftctl.config.paths import state_path
@@ -553,4 +554,4 @@ def write_durably(path: Path, data: bytes) -> None:
 
 
 def now_text() -> str:
-    return dt.datetime.now(dt.UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return utc_text(dt.datetime.now(dt.UTC))

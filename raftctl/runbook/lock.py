@@ -31,6 +31,7 @@ from typing import Final, NamedTuple, cast
 import msgspec
 
 from raft_engine.common.run_record import LOCK_KEY, TTL_S, Holder, RunSummary, Stage, decode_holder
+from raft_engine.common.texts.wording import utc_text
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import LockHolder
 from raftctl.checks.runs import command_of
@@ -315,7 +316,7 @@ class ClusterLock:
             host=socket.gethostname(),
             pid=os.getpid(),
             since=self._since,
-            expires_at=until.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+            expires_at=utc_text(until),
             token=self._token,
             stage=self._stage,
         )

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raft_engine.common.texts.quantities import human_bytes
+
+if TYPE_CHECKING:
+    from datetime import datetime
 
 KEPT_FOR_UNDO: Final = "the node has not caught up, so its wipe may still be undone"
 KEPT_UNTIL_MEMBER: Final = "the node is not a running member with a leader"
@@ -45,3 +48,8 @@ def to_make_space(free_bytes: int, needed_bytes: int) -> str:
         f"enlarge the disk by {lacking}, or delete that much of files that belong to no node; "
         "then purge again unless the node returns by itself"
     )
+
+
+def utc_text(moment: datetime) -> str:
+    """Return a time in UTC as audit logs, journals and records hold it. Such texts sort by time."""
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

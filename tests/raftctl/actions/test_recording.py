@@ -104,7 +104,7 @@ def test_a_bulk_change_by_the_role_write_has_no_warning(cluster, raftctl):
 
 
 def test_a_fix_that_a_timer_repeats_displaces_no_other_record(cluster, raftctl, monkeypatch):
-    monkeypatch.setattr("raftctl.client.unconfirmed_changes.now_text", lambda: "2026-01-01T00:00:00.000Z")
+    monkeypatch.setattr("raftctl.client.unconfirmed_changes.utc_text", lambda _now: "2026-01-01T00:00:00.000Z")
     for _ in range(2):
         cluster.nodes[3] |= {"stopped": True, "state": "shutdown"}
         assert raftctl(f"doctor --fix {CONFIRMED} -o json", code=None).data["fixes"]
