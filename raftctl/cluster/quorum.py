@@ -61,6 +61,11 @@ def joint_count(observed: Observation, voters: Ids, *, without: Ids = ()) -> Cou
     return _weakest(observed, (*observed.membership.configs, voters), without, ())
 
 
+def is_quorum(nodes: Ids, sets: Collection[Ids]) -> bool:
+    """Return whether these nodes are a majority of every voter set. Without a voter set, they are not."""
+    return bool(sets) and all(len(set(config).intersection(nodes)) >= majority(len(config)) for config in sets)
+
+
 def _weakest(observed: Observation, sets: Collection[Ids], without: Ids, joining: Ids) -> Count:
     counts = []
     for config in sets:
@@ -105,7 +110,7 @@ def _candidate(observed: Observation, node: int, sets: Collection[Ids], electors
         return Candidate(node, False, (), str(absence))
     log_end = status.last_log or BEFORE_LOG
     votes = tuple(elector for elector in electors if elector == node or _log_needed_for_vote(observed, elector) <= log_end)
-    can_win = all(len(set(config).intersection(votes)) >= majority(len(config)) for config in sets)
+    can_win = is_quorum(votes, sets)
     why = f"log up to {index_of(log_end)}"
     if not can_win:
         why += ", too few votes"

@@ -30,9 +30,9 @@ from raftctl.actions.backups.backup_target import Target, UnfinishedFile, delete
 from raftctl.actions.backups.last_backup import now, record_and_revision
 from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
-from raftctl.cluster.majority import majority
 from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.quorum import is_quorum
 from raftctl.error_codes import Trait
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
@@ -645,8 +645,7 @@ def _has_every_write(about: BackupDescription, observed: Observation) -> bool:
         for status in observed.of_members
         if observed.is_up(status.node_id) and index_of(status.last_log) <= about.last_log_id.index
     }
-    configs = observed.membership.configs
-    return bool(configs) and all(len(without_later_entry.intersection(one)) >= majority(len(one)) for one in configs)
+    return is_quorum(without_later_entry, observed.membership.configs)
 
 
 def _is_at_end(offset: int, latest_report: Source | BackupPart) -> bool:
