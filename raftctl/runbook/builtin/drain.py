@@ -141,8 +141,9 @@ class Drain(Runbook):
         if data["undo"]:
             return [f"Node {node} of cluster {data['cluster']} can become leader again."]
         leader = f" Node {data['handed_to']} is the leader." if data["handed_to"] else ""
+        state = "drained" if data["changed"] else "already drained"
         return [
-            f"Node {node} of cluster {data['cluster']} is drained, and will not become leader until it restarts.{leader}",
+            f"Node {node} of cluster {data['cluster']} is {state}, and will not become leader until it restarts.{leader}",
             Labelled("  undo:      ", Command("drain", node, undo=True)),
         ]
 

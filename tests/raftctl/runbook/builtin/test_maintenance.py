@@ -40,6 +40,10 @@ def test_leadership_goes_to_a_drained_node_when_there_is_no_other(cluster, raftc
     assert raftctl(f"{DRAIN} -o json").data["handed_to"] == cluster.leader != 1
 
 
+def test_a_repeated_drain_says_that_it_has_changed_nothing(cluster, raftctl):
+    assert ["already" in raftctl("drain 2 --yes").out for _ in range(2)] == [False, True]
+
+
 def test_the_drain_of_a_silent_node_sends_to_a_doctor_that_can_be_called(cluster, raftctl):
     cluster.down[3] = httpx.ReadTimeout("paused")
     hint = raftctl("drain 3 --yes -o json", code=5).error["hint"]
