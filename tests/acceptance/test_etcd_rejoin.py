@@ -152,7 +152,7 @@ def test_with_an_even_number_of_voters_it_returns_as_a_learner_first(tmp_path: P
         assert cluster.data("status")["voters"] == 4
 
 
-def replace(cluster: EtcdCluster, line: str, new: int) -> set[int]:
+def replace(cluster: EtcdCluster, line: str, new: int, *, is_proved: bool = True) -> set[int]:
     """Kill a replacement when it asks for the new member, start that one, and resume. Return the members."""
     process, journal = cluster.begun("run_begun", *line.split())
 
@@ -166,7 +166,8 @@ def replace(cluster: EtcdCluster, line: str, new: int) -> set[int]:
     process.kill()
     process.wait()
     cluster.start(new, initial=initial, state="existing")
-    cluster.done("runs", "resume", journal.stem)
+    resume = cluster.done if is_proved else cluster.finish_unproved
+    resume("runs", "resume", journal.stem)
     status = cluster.data("status")
     assert (status["voters"], status["failure_tolerance"]) == (3, 1)
     return {node["node_id"] for node in status["nodes"]} - {None}
@@ -180,6 +181,12 @@ def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dea
         if is_dead:
             cluster.kill(3)
         assert replace(cluster, f"replace-node 3 --with m4={cluster.peers[4]}", 4) == {1, 2, 4}
+
+
+def test_a_replacement_without_comparable_hashes_finishes_with_10(tmp_path: Path):
+    with EtcdCluster(tmp_path, 4) as cluster:
+        cluster.form_without_the_last()
+        assert replace(cluster, f"replace-node 3 --with m4={cluster.peers[4]}", 4, is_proved=False) == {1, 2, 4}
 
 
 def test_a_voter_that_has_never_started_is_replaced_at_its_own_address_as_doctor_advises(tmp_path: Path):

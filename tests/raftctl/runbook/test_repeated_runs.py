@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 import random
 import shlex
+from pathlib import Path
 
+import httpx
+import msgspec
 import pytest
 
 from raft_engine.management.routes.table import ENDPOINTS
@@ -16,7 +19,7 @@ from raftctl.checks.runs import command_of
 from raftctl.client.cluster_client import _READ_THAT_NEEDS
 from raftctl.config.file import read_config
 from raftctl.runbook.journal import read_runs
-from raftctl.runbook.past_runs import PAST_RUNS_KEY
+from raftctl.runbook.past_runs import PAST_RUNS_KEY, PastRun
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED, problem
 from tests.raftctl.killing import the_run
@@ -116,6 +119,21 @@ def test_a_rebuild_that_left_no_record_is_seen_on_the_node(cluster, raftctl, kil
     colleague(f"{REJOIN} --override no-lock")
     del cluster.keys[PAST_RUNS_KEY]
     assert (killer.go_on("resume", code=10).data["changed"], cluster.wipes) == (False, 1)
+
+
+def test_a_run_that_a_colleague_has_finished_without_a_proof_exits_with_10(cluster, raftctl, killer, colleague):
+    killer.kills(REJOIN, "after node/start-raft")
+    for node in (1, 3):
+        reply = {"index": 101, "digest": str(node) * 64, "algorithm": f"version {node}"}
+        cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
+    colleague(f"{REJOIN} --override no-lock", code=10)
+    assert (killer.go_on("resume", code=10).data["changed"], cluster.wipes) == (False, 1)
+
+
+def test_a_missing_proof_that_0_10_has_stored_stays_readable():
+    stored = Path(__file__).parents[1] / "golden" / "runs-2" / "raftctl-runs"
+    [run] = msgspec.json.decode(stored.read_bytes(), type=list[PastRun])
+    assert (run.outcome, run.exit_code) == ("done", 10)
 
 
 def test_a_node_that_is_damaged_since_the_colleague_finished_is_rebuilt(cluster, raftctl, killer, colleague):

@@ -22,6 +22,7 @@ from tests.messages import mentions
 from tests.raftctl.fake_cluster import problem
 
 CONFIRMED = "--yes --confirm demo"
+GOLDEN = Path(__file__).parents[2] / "golden"
 
 
 def line(second: int, node: int, event: str, **facts):
@@ -94,13 +95,18 @@ def test_a_recorded_command_is_one_event_whose_author_an_audit_log_may_verify(cl
 
 
 def test_the_records_of_0_10_stay_readable_beside_foreign_values(cluster, raftctl):
-    golden = Path(__file__).parents[2] / "golden" / "history-1"
-    values = [path.read_bytes() for path in golden.iterdir()] + [b"\xff", b"[]"]
+    values = [path.read_bytes() for path in (GOLDEN / "history-1").iterdir()] + [b"\xff", b"[]"]
     cluster.records |= {b"raftctl/history/%d" % number: (value, number) for number, value in enumerate(values)}
     recorded(cluster, n1=[])
     assert [("rolling-restart --only 2", "patch night", "done"), ("rejoin-node 3", None, "unfinished")] == [
         (one["what"], one["reason"], one["outcome"]) for one in raftctl("history -o json").data["items"]
     ]
+
+
+def test_the_audit_log_of_0_10_stays_readable():
+    lines = (GOLDEN / "audit-2" / "audit.jsonl").read_bytes().splitlines()
+    events = merged([map(json.loads, lines)])
+    assert [("outage", 3), ("outage", 3), ("action", 1), ("outage", 1)] == [(one.kind, one.node) for one in events]
 
 
 def test_a_killed_run_is_not_called_done_for_the_request_before_it(cluster, raftctl):
