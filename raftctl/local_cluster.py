@@ -46,8 +46,8 @@ _RAFT_OFFSET: Final = 100
 _STOP_S: Final = 15.0
 _STATE_FILE: Final = "sandbox.json"
 _CLIENT: Final = f"client-{CLUSTER}"
-_AS_IN_PRODUCTION: Final = {"RAFT_ENGINE_STAY_ON_DAMAGE": "1", "RAFT_ENGINE_STAY_ON_FULL_DISK": "1"}
-"""The variables with which a node whose engine cannot start stays reachable, so that it can be examined and rebuilt."""
+_AS_IN_PRODUCTION: Final = {"RAFT_ENGINE_STAY_ON_FULL_DISK": "1"}
+"""The variable with which a node on a full disk stays reachable, so that its log can be purged."""
 _TLS: Final = """
 [security]
 tokens = "../certs/tokens"

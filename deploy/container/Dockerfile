@@ -13,4 +13,4 @@ USER 10001
 VOLUME /var/lib/raft
 EXPOSE 9101 9201
 ENTRYPOINT ["raft-engine"]
-CMD ["serve", "--exit-on-failure", "--stay-on-damage", "--config", "/etc/raft/node.toml"]
+CMD ["serve", "--exit-on-failure", "--config", "/etc/raft/node.toml"]

@@ -58,8 +58,8 @@ def add_options(command: argparse.ArgumentParser) -> None:
         command,
         "--stay-on-damage",
         "if damage or a failing disk keeps the engine from starting, serve the HTTP API instead of exiting, "
-        "so that raftctl can rebuild the node (also: RAFT_ENGINE_STAY_ON_DAMAGE=1)",
-        default=os.environ.get("RAFT_ENGINE_STAY_ON_DAMAGE") == "1",
+        "so that raftctl can rebuild the node (the default, unless RAFT_ENGINE_STAY_ON_DAMAGE=0)",
+        default=os.environ.get("RAFT_ENGINE_STAY_ON_DAMAGE") != "0",
     )
 
 

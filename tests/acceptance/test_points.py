@@ -65,11 +65,10 @@ def test_a_node_whose_database_is_older_than_its_point_does_not_start(cluster: C
     node = cluster.followers()[0]
     node.kill()
     (node.data / "sm").rename(node.directory / "sm.away")
-    node.launch()
-    wait_until(lambda: not node.alive, "it refuses to start")
-    assert "no snapshot has a copy of its data" in node.last_words()
+    node.start()
+    [alarm] = node.status()["alarms"]
+    assert (alarm["code"], "no snapshot has a copy of its data" in alarm["detail"]) == ("cannot_start", True)
     assert not (node.data / "sm").exists()
-    node.start("--stopped")
     rejoin(cluster, node)
     assert_equal_contents(list(cluster))
 

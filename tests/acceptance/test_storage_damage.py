@@ -30,7 +30,8 @@ def damaged_follower(cluster: Cluster) -> Node:
     return node
 
 
-def test_a_node_with_a_damaged_log_is_rebuilt_with_the_commands_that_inspect_names(cluster: Cluster):
+def test_a_node_with_a_damaged_log_is_rebuilt_with_the_commands_that_inspect_names(cluster: Cluster, monkeypatch):
+    monkeypatch.setenv("RAFT_ENGINE_STAY_ON_DAMAGE", "0")
     node = damaged_follower(cluster)
     report = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document
     assert [problem["kind"] for problem in report["problems"]] == ["lost_entries"]
@@ -59,7 +60,7 @@ def test_a_node_with_a_damaged_log_is_rebuilt_with_the_commands_that_inspect_nam
 @pytest.mark.full
 def test_doctor_rebuilds_a_service_that_stays_on_damage(cluster: Cluster):
     node = damaged_follower(cluster)
-    node.start("--exit-on-failure", "--stay-on-damage")
+    node.start("--exit-on-failure")
     assert [node.client.get(path).status_code for path in ("/livez", "/readyz")] == [200, 503]
     with with_commands(cluster):
         cluster.raftctl("doctor", "--fix", "--yes", "--confirm", cluster.name, code=None)  # a busy machine may add a warning

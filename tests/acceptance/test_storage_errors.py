@@ -24,6 +24,8 @@ from tests.kv.database_files import execute
 
 pytestmark = pytest.mark.full
 
+EXITING = ("env", "RAFT_ENGINE_STAY_ON_DAMAGE=0")
+
 
 def refused(node: Node, *before: str) -> str:
     """Start a node that must end with 4 and one sentence; return the sentence."""
@@ -70,7 +72,7 @@ def test_a_disk_that_is_full_at_the_start(size, make_cluster):
     """No size holds the database. On a larger disk, it would compete with the thread that prepares a log segment."""
     node = make_cluster(1)[1]
     with small_disk(node.data, size):
-        message = refused(node)
+        message = refused(node, *EXITING)
         assert re.search(r"^(opening|saving) the .* failed with (ENOSPC|SQLITE_FULL|SQLITE_IOERR_SHMSIZE): ", message)
         assert str(node.data) in message
         assert "hint: free space on this disk, then start the node again" in message
@@ -115,7 +117,7 @@ def test_a_disk_that_was_mounted_read_only(make_cluster):
 @pytest.mark.parametrize("call", ["fdatasync", "fsync", "pwrite64", "rename"])
 def test_a_disk_that_fails_at_the_start(call, make_cluster):
     node = stopped(make_cluster)
-    message = refused(node, *failing_calls(f"{call}:error=EIO"))
+    message = refused(node, *EXITING, *failing_calls(f"{call}:error=EIO"))
     assert re.search(r"^(opening|saving) the (data directory|log|identity) failed with EIO: Input/output error \(", message)
     assert "check the kernel log, replace the disk, then rejoin the node" in message
 
@@ -263,7 +265,7 @@ def test_a_state_machine_that_was_altered_names_the_file_and_the_way_to_make_it_
     node = stopped(make_cluster)
     [file] = node.data.glob("sm/*.db")
     execute(file, "UPDATE meta SET key_count = 99")
-    message = refused(node)
+    message = refused(node, *EXITING)
     assert str(file) in message
     assert "for a single voter, raft-engine inspect shows the steps" in message
     (node.data / "sm").rename(node.directory / "sm.bad")

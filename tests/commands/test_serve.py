@@ -43,8 +43,8 @@ def test_the_reason_is_an_error_in_the_journal(tmp_path, capfd, monkeypatch):
     [
         (errno.ENOSPC, ["--exit-on-failure"], 10),
         (errno.EDQUOT, ["--exit-on-failure"], 10),
-        (errno.EIO, ["--exit-on-failure"], 4),
-        (errno.EIO, ["--exit-on-failure", "--stay-on-damage"], 10),
+        (errno.EIO, ["--exit-on-failure"], 10),
+        (errno.EROFS, ["--exit-on-failure"], 4),
         (errno.ENOSPC, [], 4),
     ],
 )
@@ -52,9 +52,10 @@ def test_a_service_is_restarted_until_its_disk_has_room(monkeypatch, number, opt
     assert serve_on_failing_disk(monkeypatch, number, *options) == code
 
 
-def test_the_environment_stands_in_for_stay_on_damage(monkeypatch):
-    monkeypatch.setenv("RAFT_ENGINE_STAY_ON_DAMAGE", "1")
-    assert serve_on_failing_disk(monkeypatch, errno.EIO, "--exit-on-failure") == 10
+@pytest.mark.parametrize(("value", "options", "code"), [("1", [], 10), ("0", [], 4), ("0", ["--stay-on-damage"], 10)])
+def test_the_environment_can_switch_off_stay_on_damage(monkeypatch, value, options, code):
+    monkeypatch.setenv("RAFT_ENGINE_STAY_ON_DAMAGE", value)
+    assert serve_on_failing_disk(monkeypatch, errno.EIO, "--exit-on-failure", *options) == code
 
 
 @pytest.mark.parametrize("writable", ["/var/lib/raft", ""])

@@ -68,6 +68,16 @@ LEFTOVERS = [
         "_PLAINTEXT_DROP_IN",
         "The timers' contexts cannot have the key insecure-allow-plaintext, because raftctl 0.9.0 refuses it.",
     ),
+    (
+        "deploy/systemd/raft-engine.service",
+        "RAFT_ENGINE_STAY_ON_DAMAGE",
+        "After a rollback, this unit runs 0.9.0, which exits on damage without the variable.",
+    ),
+    (
+        "deploy/helm/raft/templates/_node.tpl",
+        "RAFT_ENGINE_STAY_ON_DAMAGE",
+        "The chart may run an image of 0.9.0, which exits on damage without the variable.",
+    ),
 ]
 
 
