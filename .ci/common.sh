@@ -52,7 +52,7 @@ install_tools() {
         "/usr/include/sqlite3ext.h libsqlite3-dev" "java default-jre-headless" "javac default-jdk-headless" "node nodejs" \
         "strace strace" "zsh zsh" "mount mount" "nginx nginx-light" "haproxy haproxy" \
         "etcd etcd-server" "etcdctl etcd-client" "mkfs.ext4 e2fsprogs" "mkfs.xfs xfsprogs" \
-        "shellcheck shellcheck" "systemd-analyze systemd" "groff groff-base"
+        "mkfs.btrfs btrfs-progs" "shellcheck shellcheck" "systemd-analyze systemd" "groff groff-base"
     make .tools/tools-installed
     sh scripts/install_etcd.sh
 }

@@ -44,7 +44,7 @@ from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.lifecycle.retries import is_disk_full
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.storage.directory.data_dir import DataDir
-from raft_engine.storage.directory.state_note import flag_damage, read_note, write_note
+from raft_engine.storage.directory.state_note import make_markers, mark_damage, read_note, write_note
 from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm, RaftMetrics
@@ -85,7 +85,7 @@ class DamageWatch:
         self._read_findings = known
         self.may_blame = may_blame
         self._directory = data_dir.state_machine_path
-        with suppress(OSError):  # a store in memory has no directory yet, and `flag_damage` will have no space for one
+        with suppress(OSError):  # a store in memory has no directory yet, and the markers need one
             self._directory.mkdir(mode=0o700, exist_ok=True)
         self._snapshots = data_dir.snapshots
         self._loop = asyncio.get_running_loop()
@@ -100,6 +100,11 @@ class DamageWatch:
         # Store `is_copy` at once. `DataDir.confirm_copy` may remove that fact from the identity file before the
         # state is compared, and a restart then finds it only in the note.
         self.store()
+        self._engine._threads.run(self._make_markers, lambda _: None)  # noqa: SLF001 (these threads end before a wipe)
+
+    def _make_markers(self) -> None:
+        with self._note_file_lock, suppress(OSError):  # the next start or the next note tries again
+            make_markers(self._directory)
 
     def _start_watching(self) -> None:
         """Restore the findings of the note, subscribe to new findings, and tell the engine."""
@@ -248,11 +253,13 @@ class DamageWatch:
                 if note != self._note_on_disk:
                     write_note(self._directory, note)
                     self._note_on_disk = note
+                    with suppress(OSError):
+                        make_markers(self._directory)
             except OSError as error:
                 logger.warning("the record of the damage cannot be stored in %s: %s", self._directory, error)
                 if note.reason or note.differs:  # neither the next engine nor a purge may take the state for intact
                     with suppress(OSError):
-                        flag_damage(self._directory)
+                        mark_damage(self._directory, note)
                     self._note_on_disk = read_note(self._directory)
 
     def store_before_purge(self) -> None:

@@ -60,7 +60,7 @@ def leaving_free(disk: Path, free_bytes: int) -> Iterator[None]:
 
 @contextmanager
 def disk_of_kind(path: Path, kind: str) -> Iterator[Path]:
-    """A tmpfs, ext4 or xfs of 300 MiB at `path`, which is the least that xfs allows; skips the test if there can be none."""
+    """A tmpfs, ext4, xfs or btrfs of 300 MiB at `path`, which is the least that xfs allows; skips the test if there can be none."""
     if kind == "tmpfs":
         with small_disk(path, "300m"):
             yield path
@@ -79,6 +79,12 @@ def disk_of_kind(path: Path, kind: str) -> Iterator[Path]:
         yield path
     finally:
         ran("umount", "--lazy", str(path))
+
+
+def set_quota(disk: Path, size: str) -> None:
+    """Limit the top subvolume of a btrfs."""
+    assert ran("btrfs", "quota", "enable", str(disk))
+    assert ran("btrfs", "qgroup", "limit", size, str(disk))
 
 
 def fill_up(disk: Path) -> None:

@@ -89,7 +89,13 @@ own state.
 """
 SCRUB_FILE: Final = "scrubbed"
 DAMAGE_FILE: Final = "damaged"
-ENGINE_FILES: Final = frozenset({CLASS_FILE, KEYS_FILE, SCRUB_FILE, DAMAGE_FILE})
+DAMAGE_MARKER: Final = "marker-damaged.tmp"
+DIFFERENCE_MARKER: Final = "marker-differs.tmp"
+MARKERS_MADE_FILE: Final = "markers-made.tmp"
+"""`state_note` explains these three. Their suffix keeps 0.9.0 from listing them as an application's files."""
+ENGINE_FILES: Final = frozenset(
+    {CLASS_FILE, KEYS_FILE, SCRUB_FILE, DAMAGE_FILE, DAMAGE_MARKER, DIFFERENCE_MARKER, MARKERS_MADE_FILE}
+)
 """The files in the state machine's directory that hold none of its data."""
 FIRST_INDEX: Final = LogIndex(1)
 _PROTECTED_FIELDS: Final = (
@@ -599,4 +605,5 @@ class DataDir:
 
 def has_state_files(directory: Path, files: Files) -> bool:
     """Return whether the state machine of a data directory keeps files of its own."""
-    return not ENGINE_FILES.issuperset(files.names(directory / STATE_MACHINE_DIRECTORY))
+    names = files.names(directory / STATE_MACHINE_DIRECTORY)
+    return any(name not in ENGINE_FILES and name.removesuffix(".tmp") not in ENGINE_FILES for name in names)

@@ -2,21 +2,22 @@
 
 The file is `sm/damaged`. It is a `Note` as a JSON object, and exists while the node knows of damage.
 
-A full disk may refuse even an empty file, a link or a new name. The damage is then flagged in the mode
-of `sm/`, which needs no space. The flag is the sticky bit together with `r--` for other users. That combination is useless
-on a directory, so no administrator sets it on all nodes by accident.
+A full disk may refuse even an empty file. So the node makes two *markers* in advance, which are notes without details,
+and renames one of them to `damaged` if it cannot write the note. At its quota, btrfs refuses that too, but still
+deletes. The node then deletes the marker: one that is missing beside the file `markers-made.tmp` counts as its note.
 """
 
 from __future__ import annotations
 
 import stat
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from raft_engine.storage.directory.data_dir import DAMAGE_FILE
-from raft_engine.storage.files import Files
+from raft_engine.storage.directory.data_dir import DAMAGE_FILE, DAMAGE_MARKER, DIFFERENCE_MARKER, MARKERS_MADE_FILE
+from raft_engine.storage.files import Files, unlink_if_present
 from raft_engine.types.unreadable import UNREADABLE
 
 
@@ -36,17 +37,25 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
 
 _FLAG_BITS: Final = stat.S_ISVTX | stat.S_IRWXO
 _FLAG: Final = stat.S_ISVTX | stat.S_IROTH
+"""The mode of `sm/` that stands for damage if no marker could be renamed. No administrator sets it by accident."""
 _WITHOUT_DETAILS: Final = "damage was found earlier, but the details could not be stored"
+_MARKERS: Final = {
+    DAMAGE_MARKER: Note(reason=_WITHOUT_DETAILS),
+    DIFFERENCE_MARKER: Note(reason=_WITHOUT_DETAILS, differs=f"its state is not trusted: {_WITHOUT_DETAILS}"),
+}
 
 
 def read_note(directory: Path) -> Note:
     """Return the findings about the state machine in `directory`. An unreadable note is a finding itself."""
     try:
         note = _read_file(directory)
+        deleted = _deleted_markers(directory)
         is_flagged = _is_flagged(directory)
     except (OSError, *UNREADABLE) as error:
         return Note(reason=f"the note of earlier damage cannot be read: {error}")
-    if is_flagged and not (note.reason or note.differs):
+    if DIFFERENCE_MARKER in deleted and not note.differs:
+        return _MARKERS[DIFFERENCE_MARKER]
+    if (deleted or is_flagged) and not (note.reason or note.differs):
         return msgspec.structs.replace(note, reason=_WITHOUT_DETAILS)
     return note
 
@@ -58,8 +67,17 @@ def _read_file(directory: Path) -> Note:
         return Note()
 
 
+def _deleted_markers(directory: Path) -> list[str]:
+    were_made = (directory / MARKERS_MADE_FILE).exists()
+    return [name for name in _MARKERS if were_made and not (directory / name).exists()]
+
+
+def _is_flagged(directory: Path) -> bool:
+    return directory.is_dir() and directory.stat().st_mode & _FLAG_BITS == _FLAG
+
+
 def write_note(directory: Path, note: Note) -> None:
-    """Store the findings durably, or remove the file if there are none.
+    """Store the findings durably, or remove the file if there are none. This replaces what `mark_damage` has recorded.
 
     Raises:
         OSError: The disk failed.
@@ -71,17 +89,43 @@ def write_note(directory: Path, note: Note) -> None:
         Files().replace(directory / DAMAGE_FILE, msgspec.json.encode(note))
     if _is_flagged(directory):
         directory.chmod(stat.S_IMODE(directory.stat().st_mode) & ~_FLAG_BITS)
+    if _deleted_markers(directory):
+        (directory / MARKERS_MADE_FILE).unlink()
 
 
-def flag_damage(directory: Path) -> None:
-    """Record durably that the state is damaged, without using any space. The next `write_note` removes the flag.
+def make_markers(directory: Path) -> None:
+    """Make the markers, unless they were made. A marker that was deleted to record a finding stays deleted.
 
     Raises:
         OSError: The disk failed.
     """
-    directory.chmod((stat.S_IMODE(directory.stat().st_mode) & ~_FLAG_BITS) | _FLAG)
-    Files().fsync_dir(directory)
+    if (directory / MARKERS_MADE_FILE).exists():
+        return
+    for name, note in _MARKERS.items():
+        Files().replace(directory / name, msgspec.json.encode(note))
+    (directory / MARKERS_MADE_FILE).touch(mode=0o600)  # last, so that a crash leaves no finding
 
 
-def _is_flagged(directory: Path) -> bool:
-    return directory.is_dir() and directory.stat().st_mode & _FLAG_BITS == _FLAG
+def mark_damage(directory: Path, note: Note) -> None:
+    """Record durably which kind of damage `note` has, without using any space.
+
+    Raises:
+        OSError: The disk failed.
+    """
+    stored = read_note(directory)
+    if stored.differs or (stored.reason and not note.differs):
+        return
+    # A marker replaces the whole note, and a copy that was not compared must stay untrusted.
+    marker = directory / (DIFFERENCE_MARKER if note.differs or note.is_copy else DAMAGE_MARKER)
+    files = Files()
+    try:
+        files.rename(marker, directory / DAMAGE_FILE)
+    except OSError:
+        with suppress(OSError):
+            files.unlink(marker)
+        with suppress(OSError):  # for 0.9.0, and for a disk that was too full for the markers
+            directory.chmod((stat.S_IMODE(directory.stat().st_mode) & ~_FLAG_BITS) | _FLAG)
+    else:
+        files.fsync_dir(directory)
+        unlink_if_present(files, directory / MARKERS_MADE_FILE)  # so the finding goes with the note, whoever removes that
+    files.fsync_dir(directory)
