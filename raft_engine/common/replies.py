@@ -142,7 +142,7 @@ class RestoreReply(msgspec.Struct, frozen=True):
 
 
 class Space(msgspec.Struct, frozen=True, kw_only=True):
-    """The size of the data directory's disk, and what takes its space. `log_bytes` includes the log's spare files,
+    """The size of the data directory's disk or quota, and what takes its space. `log_bytes` includes the log's spare files,
     `state_bytes` covers the state machine's files, and `snapshot_bytes` includes an early copy. `other_bytes` is all
     else that is in use on the disk, including the files of other nodes.
     """

@@ -300,7 +300,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         birth: The deprecated name of `bootstrap_state`. raftctl 0.9.0 reads only this name.
         fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
             The field is null if there is no failure.
-        free_bytes: The free space of the data directory's file system, or 0 with `over_quota`.
+        free_bytes: The free space of the data directory, within its file system and its quotas. It is 0 with `over_quota`.
         over_quota: Present while a disk quota keeps the engine stopped.
         full_disk: Present while a full disk keeps the engine stopped, and the node would accept a purge.
         continues: After a recovery, this maps each old cluster's id to its last surviving log entry.

@@ -89,6 +89,11 @@ def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:
     return None
 
 
+def free_bytes_of(node: NodeControl, counts: Counts) -> int:
+    """Return the space that the node may still use. A quota that has stopped the engine may be one that cannot be read."""
+    return 0 if node.member.is_over_quota else counts.free_bytes
+
+
 def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> status_reply.Status:
     """Return the body of `/v1/status`."""
     alarms = (*node.alarms, *metrics.alarms)
@@ -137,7 +142,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> stat
         over_quota=node.member.is_over_quota,
         fatal=fatal,
         fatal_code=node.fatal_code if fatal else None,
-        free_bytes=0 if node.member.is_over_quota else counts.free_bytes,
+        free_bytes=free_bytes_of(node, counts),
         log_bytes=log_bytes,
         reserve=reserve_body(node),
         kv=status_reply.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes),

@@ -24,6 +24,7 @@ from raft_engine.common.system.forks import close_in_children
 from raft_engine.errors import StorageFailed
 from raft_engine.storage.creation_time import created_at
 from raft_engine.storage.disk_calls import DiskCall
+from raft_engine.storage.disk_space import disk_space
 from raft_engine.storage.spare_descriptors import SPARES
 
 FILE_MODE: Final = 0o600
@@ -233,9 +234,8 @@ class Files:
         return created_at(path)
 
     def free_bytes(self, path: Path) -> int:
-        """Return how much an ordinary user can still write on the disk that holds `path`."""
-        status = os.statvfs(path)
-        return status.f_bavail * status.f_frsize
+        """Return how much an ordinary user can still write in the directory `path`, within its disk and its quotas."""
+        return disk_space(path).free_bytes
 
     def is_still_at(self, descriptor: int, path: Path) -> bool:
         """Return whether an open file has been neither moved nor replaced.

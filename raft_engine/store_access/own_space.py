@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 import time
 from collections import deque
 from typing import Final
@@ -16,6 +15,7 @@ from raft_engine.errors import RaftError
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.disk_space import disk_space
 from raft_engine.storage.log.segment_log import SEGMENT_BYTES
 from raft_engine.store_access.room import COPIES, RoomReport, Space
 from raft_engine.types.ids import LogIndex
@@ -139,7 +139,7 @@ class OwnSpace:
         if self._may_purge():
             reclaimable_bytes += max(0, (self._data_dir.log_bytes() or 0) - SEGMENT_BYTES) + outdated_bytes
         free_bytes = self._data_dir.free_bytes()
-        if not free_bytes and not shutil.disk_usage(self._data_dir.path).total:
+        if not free_bytes and not disk_space(self._data_dir.path).total_bytes:
             return None
         return Space(applied, free_bytes, reclaimable_bytes, unwritten_bytes, self._setting_bytes, snapshot_bytes, copies)
 

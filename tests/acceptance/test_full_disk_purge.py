@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import subprocess
 import sys
@@ -13,7 +14,7 @@ from raft_engine import Shared
 from raft_engine.storage.directory.state_note import read_note
 from raft_engine.sync import connect
 from tests.acceptance.cluster import CALM, ROOT, Cluster, wait_until
-from tests.acceptance.mounts import disk_of_kind, fill_up
+from tests.acceptance.mounts import disk_of_kind, fill_up, set_quota
 from tests.acceptance.releases import RELEASED, source_of
 
 pytestmark = pytest.mark.full
@@ -137,6 +138,7 @@ def test_damage_that_is_found_on_a_full_disk_stays_refused_after_a_restart(on_di
     wait_until(lambda: read_note(database.parent).reason, "the damage is recorded")
 
     node.kill()
+    subprocess.run(["chmod", "-R", "go-rwx", node.data / "node"], check=True)
     fill_up(node.data)
     node.start(before=STAYING)
     segments = {*node.data.glob("node/log/*.seg")}
@@ -203,3 +205,26 @@ def test_an_application_whose_own_write_has_found_no_space_returns(make_cluster,
         node.wait(lambda status: "full_disk" in status, "the engine is stopped")
         cluster.raftctl(*PURGE, "--all")
         assert add_one() == str(COUNT + 2)
+
+
+def test_a_store_at_its_quota_refuses_puts_and_accepts_them_after_deletions(on_disks):
+    cluster = on_disks("btrfs")
+    node = cluster[1]
+    set_quota(node.data, "150M")
+    cluster.put("first", b"value")
+    keys = (f"k{number}" for number in itertools.count())
+    written = []
+
+    def is_full() -> bool:
+        for key in keys:
+            if not (reply := node.put(key, VALUE)).is_success:
+                return reply.status_code == 507
+            written.append(key)
+        return False
+
+    wait_until(is_full, "puts are refused")
+    assert (node.read("first"), node.status()["engine_starts"]) == (b"value", 1)
+    assert node.status()["free_bytes"] < 100 * 2**20
+    for key in written:
+        wait_until(lambda key=key: node.client.delete(f"/v1/kv/{key}").is_success, "the key is deleted")
+    wait_until(lambda: node.put("again", VALUE).is_success, "puts are accepted")

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
-from types import SimpleNamespace
 
 import pytest
 
@@ -24,7 +22,7 @@ def test_each_file_counts_once_for_its_kind(tmp_path, monkeypatch):
     sizes[2] += allocate(tmp_path / "early-copy.tmp", 30_000)
     allocate(tmp_path / "core", 9000)
     (tmp_path / "snapshots/1.state").hardlink_to(tmp_path / "sm/deep/kv")
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=10**7, used=10**6))
+    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((1, 1, 10**7, 9 * 10**6, 9 * 10**6, 0, 0, 0, 0, 255)))
     assert measure_disk(tmp_path) == DiskUsage(10**7, *sizes, 10**6 - sum(sizes))
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from raft_engine.diagnostics.log_writer import log_writer
 from raft_engine.management.admission import descriptors_max, open_descriptors, polls_max
-from raft_engine.management.convert import metrics_of, reserve_body
+from raft_engine.management.convert import free_bytes_of, metrics_of, reserve_body
 from raft_engine.types.deploys import SetAside
 from raft_engine.types.durations import BOUNDS_MS, Histogram
 from raft_engine.types.ids import NOBODY, NodeId
@@ -88,7 +88,7 @@ def exposition(context: Context, counts: Counts) -> str:
     membership = metrics.membership.membership
     page.gauge("raft_voters", "Voters of the effective membership.", len(membership.voter_ids()))
     page.gauge("raft_learners", "Learners of the effective membership.", len(membership.learners))
-    _resources(counts, page)
+    _resources(free_bytes_of(node, counts), page)
     _reserve(node, page)
     _store(node.store, counts, page)
     _polls(context, page)
@@ -128,8 +128,10 @@ def _log_positions(metrics: RaftMetrics, page: _Page) -> None:
     page.gauge("raft_purged_index", "Index of the last purged entry.", metrics.purged.index)
 
 
-def _resources(counts: Counts, page: _Page) -> None:
-    page.gauge("raft_data_free_bytes", "Free space of the data directory's file system.", counts.free_bytes)
+def _resources(free_bytes: int, page: _Page) -> None:
+    page.gauge(
+        "raft_data_free_bytes", "Free space of the data directory, within its file system and its quotas.", free_bytes
+    )
     page.gauge("process_open_fds", "Open files and sockets of this process.", open_descriptors())
     text = "The limit of open files. Clients are refused before the node itself runs out of files."
     page.gauge("process_max_fds", text, descriptors_max())

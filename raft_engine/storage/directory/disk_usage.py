@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.wipe_plans import RETIRED_PATTERN
+from raft_engine.storage.disk_space import disk_space
 from raft_engine.storage.early_copy_file import EARLY_COPY_GLOB
 from raft_engine.storage.files import disk_errors
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
@@ -21,7 +21,7 @@ _BLOCK_BYTES: Final = 512
 
 
 class DiskUsage(NamedTuple):
-    """The size of a disk, and the allocated bytes of each kind of file. `other_bytes` is the rest of what is in use."""
+    """The size of a disk or quota, and the allocated bytes of each kind of file. `other_bytes` is the rest of what is in use."""
 
     disk_bytes: int
     log_bytes: int
@@ -51,9 +51,9 @@ def measure_disk(path: Path) -> DiskUsage:
         state = allocated(path / STATE_MACHINE_DIRECTORY)
         snapshots = allocated(path / SNAPSHOT_DIRECTORY, *path.glob(EARLY_COPY_GLOB))
         retired = allocated(*(one for one in path.iterdir() if RETIRED_PATTERN.fullmatch(one.name)))
-        disk = shutil.disk_usage(path)
-    other = max(0, disk.used - log - state - snapshots - retired)
-    return DiskUsage(disk.total, log, state, snapshots, retired, other)
+        disk = disk_space(path)
+    other = max(0, disk.used_bytes - log - state - snapshots - retired)
+    return DiskUsage(disk.total_bytes, log, state, snapshots, retired, other)
 
 
 def _files_in(paths: Iterable[Path]) -> Iterator[os.stat_result]:
