@@ -398,7 +398,7 @@ class Apply(Runbook):
             reports = self._survey.reports
             self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
         else:  # the run has made changes, or it was resumed and so has no survey
-            reports = self._set_timers(run, observed)
+            reports = self._set_timers(run, observed, wait_if_time_left)
         _default_to_ssh_driver(run.session)
         differences = {node: self._await_files(run, observed, node, reports[node], wait_if_time_left) for node in reports}
         observed = self._await_followers(run, wait_if_time_left)  # new certificates may have let further nodes in
@@ -425,9 +425,17 @@ class Apply(Runbook):
         if nodes and self._has_files_of_plan():
             deliver(self.state.urls, {node: replace(self._files_request(node), wheels={}) for node in nodes})
 
-    def _set_timers(self, run: Run, observed: Observation) -> Mapping[int, Report]:
-        """Set the timers, and return the machines' reports."""
-        return self._deliver_or_fail(run, {node: self._timers_request(node, observed) for node in self.state.urls})
+    def _set_timers(self, run: Run, observed: Observation, wait_if_time_left: Callable[[], bool]) -> Mapping[int, Report]:
+        """Set the timers, and return the machines' reports.
+
+        A timer may run as soon as it is enabled, so the nodes must first have loaded its token.
+        """
+        requests = {node: self._timers_request(node, observed) for node in self.state.urls}
+        if any(node != NOWHERE for node in self.params.timers.values()):
+            dry_runs = {node: replace(request, dry_run=True) for node, request in requests.items()}
+            for node, report in self._deliver_or_fail(run, dry_runs).items():
+                self._await_files(run, observed, node, report, wait_if_time_left)
+        return self._deliver_or_fail(run, requests)
 
     def _await_files(
         self, run: Run, observed: Observation, node: int, report: Report, wait_if_time_left: Callable[[], bool]
