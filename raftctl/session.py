@@ -265,15 +265,9 @@ class Session:
         if not after:  # the poll names no members, which does not mean that all were removed
             return
         removed = [int(node) for node in before if node not in after]
-        if removed and self.seen is not None and self.is_deployed_by_apply(self.seen):
+        if removed and self.seen is not None and self.seen.are_services:
             apply = in_folder(Command("cluster apply"), directory)
             self.output.note(Advice(f"to disable the service and the timers of {node_list(removed)}", apply))
-
-    def is_deployed_by_apply(self, observed: Observation) -> bool:
-        """Return whether `cluster apply` may have machines of this cluster, also if no member says that it is a service."""
-        context = self.settings.context_if_readable
-        uses_ssh_driver = context is not None and context.driver == "ssh"
-        return not observed.is_etcd and (observed.are_services or uses_ssh_driver)
 
     def aim_at(self, endpoints: Sequence[str], cluster_id: str) -> None:
         """Point `client` at a new cluster, even if the context is pinned to a different cluster.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 import subprocess
@@ -11,6 +12,8 @@ from functools import partial
 import pytest
 
 from raft_engine import __version__
+from raftctl.cluster.observation import Observation
+from raftctl.runbook.apply import runbook
 from tests.acceptance import forked
 from tests.acceptance.cluster import CALM, Load, missing
 from tests.acceptance.deployed import Deployed, write_wheels
@@ -69,6 +72,30 @@ def test_a_first_installation_goes_on_after_a_kill_in_each_step(machines):
     assert machines.apply(*words).data["formed"] is False
     assert accepts(machines[1], machines[1].config.with_name("backup.token"))
     assert boots(machines) == [1]
+
+
+def load_files_slowly(timer, states):
+    """Make the node seem to lack its files twice, and note each time whether the timer is enabled."""
+    why_not_applied, late = runbook.why_not_applied, ["has not loaded the tokens"] * 2
+
+    def judge(*arguments):
+        if not late:
+            return why_not_applied(*arguments)
+        with states.open("a") as file:
+            print(timer.exists(), file=file)
+        return late.pop()
+
+    runbook.why_not_applied = judge
+
+
+@pytest.mark.parametrize("machines", [1], indirect=True)
+def test_a_timer_is_enabled_only_once_the_nodes_have_loaded_its_token(machines):
+    timer, states = machines[1].directory / "run/raft-backup.timer", machines.directory / "states"
+    machines.describe()
+    words = ["cluster", "apply", "--package", str(machines.directory / "wheels"), "--backups-on", "1", "--yes"]
+    applied = forked.run(words, machines.environment(), partial(load_files_slowly, timer, states))
+    assert applied.returncode == 0, applied.stderr
+    assert (states.read_text().split(), timer.exists()) == (["False", "False"], True)
 
 
 def test_troubles_are_found_before_the_first_change(machines):
@@ -229,7 +256,11 @@ def test_a_colleague_disables_a_removed_machine_and_its_timer(machines, is_recor
     older = tokens.read_text()
     machines.raftctl("member", "remove", "2", "--yes", "--confirm", machines.name)
     assert "# removed: node 2" in tokens.read_text()
-    findings = machines.raftctl("doctor", "-o", "json", code=10).data["findings"]
+    # The nodes lack the paths of the real service, so they do not report that they are services.
+    as_services = partial(setattr, Observation, "are_services", True)
+    findings = json.loads(forked.run(["doctor", "-o", "json"], machines.environment(), as_services).stdout)["data"][
+        "findings"
+    ]
     assert {"strangers", "lost-timers"} <= {one["rule"] for one in findings}
     machines.config.unlink()
     shutil.rmtree(machines.directory / "home/state")

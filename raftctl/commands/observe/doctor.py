@@ -236,7 +236,7 @@ def _remembered_ids(session: Session) -> tuple[str, str]:
 
 def _leftovers(session: Session, observed: Observation) -> Leftovers:
     """Return what removed nodes have left behind, in a cluster that `cluster apply` has deployed."""
-    if observed.knows_members and session.is_deployed_by_apply(observed):
+    if observed.knows_members and observed.are_services:
         from raftctl.actions.reports.leftovers import find_leftovers  # noqa: PLC0415 (loads tomlkit)
 
         try:

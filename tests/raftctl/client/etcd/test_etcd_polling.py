@@ -155,7 +155,7 @@ def test_no_member_is_removed_after_the_members_have_changed():
 def test_the_polls_for_a_fresh_entry_hide_no_change_of_the_members():
     replies = Replies({"m1": 90, "m2": 90})
     client = client_of(replies)
-    session = SimpleNamespace(client=client, deadline=replies.deadline, is_deployed_by_apply=lambda _: False)
+    session = SimpleNamespace(client=client, deadline=replies.deadline)
     removal = membership.remove(session, client.observe(), 2)
     replies.members += encode({2: encode({1: 14})})
     with pytest.raises(CtlError, match="have changed since the plan"):
