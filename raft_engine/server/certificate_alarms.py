@@ -5,14 +5,18 @@ settings.
 from __future__ import annotations
 
 import time
+from typing import Final
 from urllib.parse import urlsplit
 
 from raft_engine.common.certificate_path import CertificatePath
 from raft_engine.common.certificates import Certificate, utc
+from raft_engine.server.file_hints import to_change_settings, to_deliver
 from raft_engine.transport.credentials import LoadedTls
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import Alarm
+
+_SIGHUP: Final = "then send SIGHUP"
 
 
 def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
@@ -29,14 +33,17 @@ def _settings_alarms(loaded: LoadedTls, node_id: NodeId) -> list[Alarm]:
     alarms = []
     if settings.mode == "allow":
         detail = "connections without TLS are accepted, so a process between two nodes can force plaintext"
-        alarms.append(Alarm("tls_not_required", detail, 'set tls.mode = "require" on every node, then send SIGHUP', node_id))
+        edit = 'set tls.mode = "require" in every node.toml'
+        alarms.append(Alarm("tls_not_required", detail, to_change_settings(edit, _SIGHUP), node_id))
     if settings.accept_expired:
         detail = "expired certificates are accepted"
-        hint = "renew the expired certificates, remove accept_expired from [tls], then send SIGHUP"
+        edit = "renew the expired certificates, and remove accept_expired from [tls] in every node.toml"
+        hint = to_change_settings(edit, _SIGHUP)
         alarms.append(Alarm("expired_accepted", detail, hint, node_id))
     if loaded.own.chain[0].fingerprint in settings.refuse:
         detail = f"tls.refuse lists the certificate of this node, {settings.cert}, so others refuse it, too"
-        hint = Hint(run("renew it", "raftctl cert node", node_id, "--renew"), "then copy both files here")
+        renew = run("renew it", "raftctl cert node", node_id, "--renew")
+        hint = to_deliver(renew, by_hand=Hint(renew, "then copy both files here"))
         alarms.append(Alarm("own_certificate_refused", detail, hint, node_id))
     return alarms
 
@@ -119,9 +126,11 @@ def _renewal_hint(loaded: LoadedTls, path: CertificatePath, certificate: Certifi
     """
     has_raftctl_authority = path.authority is not None and path.authority.names == (loaded.settings.domain,)
     if certificate in path.intermediates or not has_raftctl_authority:
-        return "renew it with its issuer, which is not raftctl (the node reloads the files automatically)"
+        renew = "renew it with its issuer, which is not raftctl"
+        place = "unless that issuer's tool writes the files on the machine, put them into the cluster's directory"
+        return to_deliver(renew, place, by_hand=f"{renew} (the node reloads the files automatically)")
     if certificate is path.own:
         command = run("", "raftctl cert node", node_id, "--renew")
     else:
         command = run("", "raftctl cert ca --renew")
-    return Hint(command, "or use the tool that manages that file")
+    return to_deliver(command, by_hand=Hint(command, "or use the tool that manages that file"))

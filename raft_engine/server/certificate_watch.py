@@ -30,6 +30,7 @@ from raft_engine.common.settings.deployment import command_line
 from raft_engine.common.tls import TlsFileError
 from raft_engine.errors import ConfigError
 from raft_engine.server.certificate_alarms import alarms_of, why_worse
+from raft_engine.server.file_hints import to_restore_files
 from raft_engine.server.file_watch import FileWatch
 from raft_engine.transport.credentials import LoadedTls, NodeTls, load_tls
 from raft_engine.transport.tls_settings import TlsSettings
@@ -187,7 +188,9 @@ class CertificateWatch:
         self._settings_alarm = self._alarm_for(error)
 
     def _alarm_for(self, error: ConfigError) -> Alarm:
-        hint = f"correct the files; {command_line('raft-engine check-config --config node.toml')} checks them"
+        hint = to_restore_files(
+            f"correct the files; {command_line('raft-engine check-config --config node.toml')} checks them"
+        )
         return Alarm("certificates_not_loaded", f"{error}; the earlier settings stay in use", hint, self._node_id)
 
     @property

@@ -38,6 +38,7 @@ from raft_engine.management.protocol.access import (
     why_tokens_exposed,
 )
 from raft_engine.management.protocol.proxies import Network
+from raft_engine.server.file_hints import to_change_settings
 from raft_engine.server.node_exposure import (
     RISK_ALARMS,
     Exposure,
@@ -499,12 +500,15 @@ def _proxy_network(written: object, section: str) -> Network:
 
 def _wording_of_risks(config: NodeConfig) -> Wording:
     commands = certificate_commands(config.cluster, config.bootstrap or {config.node_id: config.advertise})
+    use_tls = f"run {commands}, and set [tls] (docs/security.md) in every node.toml"
+    require_tls = 'set tls.mode = "require" in every node.toml'
+    use_tokens = "run `raftctl token create admin NAME`, and set security.tokens to the tokens file in every node.toml"
     return Wording(
         management=f"listen.management ({config.listen_management})",
         raft=f"listen.raft ({config.listen_raft})",
-        use_tls=f"run {commands}, and set [tls] (docs/security.md)",
-        require_tls='set tls.mode = "require" on every node',
-        use_tokens="run `raftctl token create admin NAME`, and set security.tokens to the tokens file",
+        use_tls=to_change_settings(use_tls),
+        require_tls=to_change_settings(require_tls),
+        use_tokens=to_change_settings(use_tokens),
         waiver="security.insecure_allow_{} = true",
     )
 
@@ -634,7 +638,8 @@ def _data_dir(written: str, base: Path, legacy_base: Path, cluster: str, node_id
         f"the settings file is a link and data_dir is relative: {path} is empty, "
         f"so the node uses {legacy_path}, which holds its data"
     )
-    return legacy_path, (Alarm("data_dir_of_link", detail, f'set data_dir = "{legacy_path}"', node_id),)
+    hint = to_change_settings(f'set data_dir = "{legacy_path}" in its node.toml')
+    return legacy_path, (Alarm("data_dir_of_link", detail, hint, node_id),)
 
 
 def _token_path(table: Mapping[str, object], base: Path, legacy_base: Path) -> Path | None:

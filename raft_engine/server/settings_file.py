@@ -21,6 +21,7 @@ from raft_engine.common.settings.deployment import command_line
 from raft_engine.common.settings.node_toml import parse_node_toml
 from raft_engine.common.texts.text import read_text
 from raft_engine.errors import ConfigError
+from raft_engine.server.file_hints import to_deliver
 from raft_engine.server.file_watch import FileWatch
 from raft_engine.server.node_config import NodeConfig, TokensSettingError, load_node_config, with_alarms_of_risks
 from raft_engine.types.metrics import Alarm
@@ -130,7 +131,8 @@ class SettingsFile:
                 await self._check_start(in_file)
         except ConfigError as error:
             detail = f"the next start would be refused: {error}; the engine keeps its earlier settings"
-            self._warn(Alarm(_INVALID, detail, command_line("raft-engine check-config --config", self._path)))
+            check = command_line("raft-engine check-config --config", self._path)
+            self._warn(Alarm(_INVALID, detail, self._to_move_edit(by_hand=check)))
             return None
         return in_file
 
@@ -141,7 +143,13 @@ class SettingsFile:
     def _warn_of_restart(self, changed: list[str], present: NodeConfig) -> None:
         names = " and ".join(changed)
         detail = f"{names} in {self._path} changed, which requires a restart of the process; the engine keeps all earlier settings"
-        self._warn(Alarm("settings_need_process", detail, "restart the process, or revert the change", present.node_id))
+        hint = self._to_move_edit(by_hand="restart the process, or revert the change")
+        self._warn(Alarm("settings_need_process", detail, hint, present.node_id))
+
+    def _to_move_edit(self, by_hand: str) -> str:
+        """Return the hint about a file that cannot be used. `cluster apply` writes no such file, but keeps an edit."""
+        undo = f"if {self._path} was edited on the node's machine, undo that edit there"
+        return to_deliver(undo, "make changes in the cluster's directory instead", by_hand=by_hand)
 
     def _warn(self, alarm: Alarm) -> None:
         if alarm not in self.alarms:

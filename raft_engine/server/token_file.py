@@ -9,6 +9,7 @@ import msgspec
 
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import Token
+from raft_engine.server.file_hints import to_restore_files
 from raft_engine.server.file_watch import FileWatch
 from raft_engine.server.node_config import TOKENS_EXPOSED, NodeConfig, read_tokens
 from raft_engine.types.metrics import Alarm
@@ -64,7 +65,8 @@ class TokenFile:
 
     def _warn(self, why: str, config: NodeConfig) -> None:
         detail = f"{why}; the earlier tokens stay in use"
-        alarm = Alarm("tokens_not_loaded", detail, "correct the file (the node reloads it automatically)", config.node_id)
+        hint = to_restore_files("correct the file (the node reloads it automatically)")
+        alarm = Alarm("tokens_not_loaded", detail, hint, config.node_id)
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)

@@ -11,26 +11,17 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.settings.deployment import KEPT_EDIT
 from raftctl.advice import DIR, HOST, NAME, URL, Advice, Command, Hint
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.cluster import pods
-from raftctl.cluster.models import Alarm
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import FOLDER, in_folder
 from raftctl.text import quoted
 
 SIGHUP: Final = "then send SIGHUP to each process"
-REQUIRE_TLS: Final = 'write mode = "require" into [tls] of each node.toml'
 _CREDENTIALS_IN_POD: Final = "/etc/raft/secret/"
 _DEFAULT_FOLDER: Final = Path(FOLDER)
-_EDITS_OF_ALARMS: Final = {
-    "expired_accepted": "renew the expired certificates, and remove accept_expired from [tls] in every node.toml",
-    "tls_not_required": REQUIRE_TLS,
-    "insecure_plaintext": 'write [tls] with mode = "require" into each node.toml',
-    "insecure_anyone": "create a token for an admin, and set security.tokens in every node.toml",
-}
-_UNDELIVERED_ALARMS: Final = frozenset({"tokens_not_loaded", "certificates_not_loaded", "settings_need_process"})
-_RENEWAL_ALARMS: Final = frozenset({"own_certificate_refused", "certificate_expires", "certificate_expired"})
 
 
 def to_change_settings(observed: Observation, edit: str, by_hand: Hint, folder: Path = _DEFAULT_FOLDER) -> Advice:
@@ -41,8 +32,7 @@ def to_change_settings(observed: Observation, edit: str, by_hand: Hint, folder: 
         by_hand: The step after the edit, for nodes that were started by hand.
     """
     if observed.are_services:
-        on_machine = "if the plan shows that a machine keeps its own value, edit the file on that machine too"
-        return Advice(f"{edit} in the cluster's directory, then", in_folder(Command("cluster apply"), folder), on_machine)
+        return Advice(f"{edit} in the cluster's directory, then", in_folder(Command("cluster apply"), folder), KEPT_EDIT)
     if observed.is_in_pods:
         return Advice(f"{edit}, which the chart writes from its values ({pods.SETTINGS})")
     return Advice(Advice(edit), by_hand)
@@ -64,6 +54,14 @@ def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[i
     if not facts.now.statuses:  # no node has told how it is deployed
         return Advice(by_hand, "or, if the nodes are services", apply)
     return Advice(by_hand, *(f"node {node} reads {quoted(paths[node])}" for node in nodes if node in paths))
+
+
+def to_replace_files(facts: DoctorInput, by_hand: str) -> Advice:
+    """Return how the nodes get the certificates that another tool has issued."""
+    if not facts.now.are_services:
+        return Advice(by_hand)
+    place = f"unless that tool writes the files on the machines, put them into {facts.certificate_folder}, then"
+    return Advice(place, in_folder(Command("cluster apply"), facts.certificate_folder))
 
 
 def to_install(observed: Observation) -> Advice:
@@ -96,16 +94,3 @@ def after_removal(observed: Observation, nodes: Sequence[int]) -> list[str]:
         f"afterwards, stop the process of node {nodes[0]}",
         "keep its data directory until you are sure that you do not need it",
     ]
-
-
-def fitted_hint(observed: Observation, alarm: Alarm) -> Advice:
-    """Return the hint of an alarm. A node advises changing its own files, but those of a service come from elsewhere."""
-    if not observed.are_services:
-        return alarm.advice
-    if alarm.code in _EDITS_OF_ALARMS:
-        return to_change_settings(observed, _EDITS_OF_ALARMS[alarm.code], by_hand=SIGHUP)
-    if alarm.code in _UNDELIVERED_ALARMS:
-        return Advice("to put the files of the cluster's directory into effect", Command("cluster apply"))
-    if alarm.code in _RENEWAL_ALARMS and alarm.advice.commands:  # without a command, raftctl has not issued it
-        return Advice(*alarm.advice.commands, "then", Command("cluster apply"))
-    return alarm.advice

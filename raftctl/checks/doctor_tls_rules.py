@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.advice import Advice, Command, Hint
-from raftctl.checks.deployment_advice import REQUIRE_TLS, SIGHUP, to_change_settings, to_deliver
+from raftctl.checks.deployment_advice import SIGHUP, to_change_settings, to_deliver, to_replace_files
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster.models import Certificate, NodeStatus, Tls
 from raftctl.cluster.observation import Observation
@@ -75,7 +75,7 @@ def _expiring_intermediates(facts: DoctorInput) -> Iterator[Diagnosis]:
     intermediates = dict.fromkeys(certificate for _status, tls in secure for certificate in tls.intermediates)
     for intermediate in filter(_is_due, intermediates):
         nodes = node_list([status.node_id for status, tls in secure if intermediate in tls.intermediates])
-        fix = Advice(_ELSEWHERE, "then replace it in the file that tls.cert names")
+        fix = Advice(_ELSEWHERE, to_replace_files(facts, "then replace it in the file that tls.cert names"))
         yield _expiring_certificate(f"the intermediate certificate {intermediate.subject} of {nodes}", intermediate, fix)
 
 
@@ -88,7 +88,11 @@ def _expiring_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         if authority not in made_by_raftctl:
             reissue = "if the CA has a new name or key, issue new certificates for the nodes"
-            fix = Advice(_ELSEWHERE, "then add the new CA certificate to the tls.ca file of every node", reissue)
+            fix = Advice(
+                _ELSEWHERE,
+                to_replace_files(facts, "then add the new CA certificate to the tls.ca file of every node"),
+                reissue,
+            )
             yield _expiring_certificate(f"the CA {authority.subject}", authority, fix)
         elif not _has_lasting(made_by_raftctl):  # no node trusts a successor yet
             deliver = to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
@@ -158,7 +162,7 @@ def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) ->
     authorities = [one for _status, tls in _with_tls(facts) for one in tls.authorities]
     made_by_raftctl = {authority.subject for authority in _raftctl_cas_of_nodes(facts)}
     if authorities and certificate.issuer not in made_by_raftctl:
-        return Advice(_ELSEWHERE, "then replace the files that tls.cert and tls.key name")
+        return Advice(_ELSEWHERE, to_replace_files(facts, "then replace the files that tls.cert and tls.key name"))
     return _renew_and_deliver(facts, node)
 
 
@@ -211,7 +215,8 @@ def _plain_link(observed: Observation, node: int, other: int) -> Diagnosis:
 
 def _still_allowing(facts: DoctorInput, nodes: list[int]) -> Diagnosis:
     evidence = f"every link between nodes uses TLS, but {node_list(nodes, 'still accepts', 'still accept')} plaintext"
-    fix = to_change_settings(facts.now, REQUIRE_TLS, SIGHUP, facts.certificate_folder)
+    edit = 'write mode = "require" into [tls] of each node.toml'
+    fix = to_change_settings(facts.now, edit, SIGHUP, facts.certificate_folder)
     if any(url.startswith("http:") for url in facts.endpoints):
         refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
         fix = Advice("this context uses plaintext too, so first run", refresh, fix)

@@ -13,7 +13,6 @@ from typing import NamedTuple
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.texts.wording import voter_sets
 from raftctl.advice import FILE, Advice, Command, Hint, see
-from raftctl.checks.deployment_advice import fitted_hint
 from raftctl.checks.findings import Finding, LockHolder, finding, held_lock
 from raftctl.checks.leader_fitness import find_source
 from raftctl.checks.limits import CONTACT_MS_MIN
@@ -290,13 +289,13 @@ def to_add_again(observed: Observation, status: NodeStatus) -> Advice:
 
 
 def advise_on_alarm(observed: Observation, status: NodeStatus, alarm: Alarm) -> Advice:
-    """Return the fix for an alarm. The node's own hint knows neither the deployment nor the data of those who do not vote."""
+    """Return the fix for an alarm. The node's own hint does not know the data of those who do not vote."""
     if alarm.code in {"state_damaged", "state_unreadable"}:
         non_voters = [one.node_id for one in observed.statuses if one.node_id not in observed.membership.voters]
         refusals = check_intact_copy(observed, leaving=())
         if refusals and any(has_intact_data(observed, node) for node in non_voters):
             return refusals[0].hint
-    return to_save_last_copy(observed, alarm.node or status.node_id) or fitted_hint(observed, alarm)
+    return to_save_last_copy(observed, alarm.node or status.node_id) or alarm.advice
 
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:

@@ -243,6 +243,13 @@ def test_it_shows_the_last_scrub_and_a_copy_that_is_not_verified(browser, stub):
 
 
 @needs_browser
+def test_a_lost_service_is_replaced_through_cluster_apply(browser, stub):
+    stub.cluster = cluster(errors=(3,), n1={"deployment": {"is_service": True}})
+    browser.open(stub.url)
+    browser.shows("raftctl cluster new orders HOST", "raftctl cluster apply --package DIR", "replace-node 3 --with HOST")
+
+
+@needs_browser
 def test_it_names_a_run_in_place_of_its_steps(browser, stub):
     run = {"running": True, "nodes": [3], "text": "rejoin-node of node 3 is running", "command": "raftctl rejoin-node 3"}
     stub.cluster = cluster(errors=(3,), n1={"run": run})

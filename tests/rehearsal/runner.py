@@ -5,7 +5,7 @@ one of them, a user with sudo deploys a wheel to the other three, with the READM
 the calls that only Linux has. The hosts are known by names, each with an IPv4 and an IPv6 address.
 The cluster has TLS, default timeouts and 200 MB of data. Three clients
 write and read during the events: the six triggers, three kinds of rejoin, a digest, a backup, both
-timers, a revocation, a renewal, reboots, slow, hanging and full disks, a narrow link, a removed and a replaced
+timers, a revocation, a renewal, hints, reboots, slow, hanging and full disks, a narrow link, a removed and a replaced
 machine, a silent name server, both address families, a firewall that drops IPv6,
 two operators, a wrong setting, a version that does not start, a killed rollback, and a restore from a copied backup.
 The cluster loses its majority early, so nearly all of that happens on a recovered cluster. The clients

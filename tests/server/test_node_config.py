@@ -326,7 +326,7 @@ def test_data_that_an_older_version_put_beside_the_linked_file_is_used_and_repor
     (alarm,) = config.alarms
     assert alarm.code == "data_dir_of_link"
     assert str(linked / "etc" / "data" / "n1") in alarm.detail
-    assert alarm.hint == f'set data_dir = "{linked}/release/data/n1"'
+    assert alarm.hint == f'set data_dir = "{linked}/release/data/n1" in its node.toml'
 
 
 @pytest.mark.slow

@@ -114,7 +114,9 @@ def _report_faulty_edit(why_refused: str, wanted: Settings, requested: Settings,
     # node.toml stays as it is, but the later steps still install the credentials.
     # They read `report.settings`, so fill in from the request any setting that an edit has deleted.
     report.settings = requested | wanted
-    report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why_refused}); correct that file")
+    report.problems.append(
+        f"the node would not start with {SETTINGS_FILE} ({why_refused}); correct that file on its machine"
+    )
 
 
 def _report_replaced_settings(request: Request, record: Record, present: Settings, wanted: Settings, report: Report) -> None:

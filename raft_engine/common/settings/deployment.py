@@ -17,6 +17,8 @@ from raft_engine.common.settings.service_layout import SERVICE_CONFIG, SERVICE_E
 
 SAVED_KEYS: Final = "/var/tmp/saved.raftbackup"  # noqa: S108 (advice for a command that refuses an existing file)
 """A place for a backup that the user of the service can write."""
+KEPT_EDIT: Final = "if the plan shows that a machine keeps its own value, edit the file on that machine too"
+"""The last step of advice that changes a setting through `cluster apply`."""
 
 
 class Deployment(msgspec.Struct, frozen=True):

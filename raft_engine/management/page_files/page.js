@@ -121,6 +121,17 @@ function runOf(cluster) {
 
 const isWorkedOn = (cluster, id) => runOf(cluster)?.nodes.includes(Number(id)) ?? false;
 
+// How a node on another machine takes the place of a member. A service must first be installed there.
+function toReplace(cluster, id) {
+  const areServices = Object.values(cluster.members).some(({ status }) => status?.deployment?.is_service);
+  if (!areServices) return [step("if its machine is gone", `raftctl replace-node ${id} --with URL`)];
+  return [
+    step("if its machine is gone", `raftctl cluster new ${cluster.cluster} HOST`),
+    step("then", "raftctl cluster apply --package DIR"),
+    step("then", `raftctl replace-node ${id} --with HOST`),
+  ];
+}
+
 // What no alarm reports: a node that is missing, and a cluster without a leader.
 function troublesOf(cluster, leader) {
   const found = leader || !cluster.voters ? [] : [{ title: "No leader", detail: "Writes are not possible.", hint_steps: [step("", "raftctl doctor")] }];
@@ -134,7 +145,7 @@ function troublesOf(cluster, leader) {
     const title = `Node ${id} (${addressOf(member)}): ${state}`;
     if (!member.status) {
       const ifLost = cluster.has_quorum
-        ? [step("if its data is gone, start it with an empty directory, then", `raftctl rejoin-node ${id}`), step("if its machine is gone", `raftctl replace-node ${id} --with URL`)]
+        ? [step("if its data is gone, start it with an empty directory, then", `raftctl rejoin-node ${id}`), ...toReplace(cluster, id)]
         : [step("if a majority has lost its data for good, stop the survivors and follow", "raftctl recover plan --help")];
       found.push({ title, detail: member.error.detail, hint_steps: [step("start its process, restart it if it hangs, or check the network"), ...ifLost] });
     } else if (className === "bad" && !member.status.fatal && !member.status.alarms.length) {

@@ -211,7 +211,9 @@ class RollingRestart(Runbook):
         if status is None or status.engine_run == before:
             raise CtlError("not_observed", f"node {node} is running, but was not restarted")
         if problems := _describe_alarms(observed, [node], "settings_invalid", "settings_need_process"):
-            hint = "correct node.toml, or restart the process with --driver command, ssh, local or manual"
+            hint = Advice("correct node.toml, or restart the process with --driver command, ssh, local or manual")
+            if observed.are_services:
+                hint = _advice_of_alarms(observed, [node], "settings_invalid", "settings_need_process")
             raise CtlError("not_observed", f"the engine was restarted with its old settings: {problems[0]}", hint=hint)
         part = "engine" if status.engine_run.boot_count == before.boot_count else "process"
         return f"the {part} of node {node} was restarted, and has caught up"
@@ -283,6 +285,12 @@ def _is_of_other_node(fact: str, node: int) -> bool:
     return suffix.isdecimal() and int(suffix) != node
 
 
+def _advice_of_alarms(observed: Observation, nodes: Sequence[int], *codes: str) -> Advice:
+    """Return the hint of the first such alarm. All services have the same paths, and so the same hint."""
+    alarms = (alarm for status in observed.statuses if status.node_id in nodes for alarm in status.alarms)
+    return next((alarm.advice for alarm in alarms if alarm.code in codes), Advice())
+
+
 def _settings_valid(observed: Observation, nodes: Sequence[int]) -> Finding:
     problems = _describe_alarms(observed, nodes, "settings_invalid")
     invalid = [node for node in nodes if _describe_alarms(observed, [node], "settings_invalid")]
@@ -290,6 +298,8 @@ def _settings_valid(observed: Observation, nodes: Sequence[int]) -> Finding:
     checks = [site_among(observed.statuses, node).fit(check) for node in invalid]
     measured = "; ".join(problems) or "no node reports an invalid node.toml"
     hint = Advice("correct the file", "to check it", *checks)
+    if observed.are_services:
+        hint = _advice_of_alarms(observed, invalid, "settings_invalid")
     return finding("settings-valid", not problems, measured, "every node can start with its node.toml", hint=hint)
 
 

@@ -449,7 +449,7 @@ def test_following_the_advice_ends_with_a_healthy_cluster(cluster, raftctl, rule
 # -- services --------------------------------------------------------------------------------------
 
 NEEDS_DELIVERY = re.compile(
-    r" node\.toml|tokens file|raftctl (cert node|cert renew node|token|replace-node|member add HOST)"
+    r" node\.toml|tokens file|tls\.(cert|ca)\b|raftctl (cert node|cert renew node|token|replace-node|member add HOST)"
 )
 DELIVERS_BY_HAND = re.compile(r"SIGHUP|rolling-restart|\bcopy\b(?! of)|start a new node")
 
@@ -468,18 +468,6 @@ def test_files_reach_services_only_through_cluster_apply(cluster, raftctl, rule,
         fix = finding["fix"] or ""
         assert not DELIVERS_BY_HAND.search(fix), fix
         assert "cluster apply" in fix or not NEEDS_DELIVERY.search(fix), fix
-
-
-@pytest.mark.parametrize(
-    "code",
-    ["expired_accepted", "insecure_plaintext", "tokens_not_loaded", "certificates_not_loaded", "settings_need_process"],
-)
-def test_the_hint_of_a_service_about_its_own_files_leads_through_cluster_apply(cluster, raftctl, code):
-    as_services(cluster)
-    cluster.nodes[2]["alarms"] = [{"code": code, "detail": "", "hint": "then send SIGHUP", "node": 2}]
-    for line in ("status", "status -o json"):
-        shown = raftctl(line).out
-        assert ("cluster apply" in shown, "SIGHUP" in shown) == (True, False)
 
 
 @pytest.mark.parametrize("refusing", [[3], [1, 2, 3]])

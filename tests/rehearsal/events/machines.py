@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
+import shlex
+
 from tests.rehearsal.balancer import admit_balancer
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY, documented
+from tests.rehearsal.deployment import APPLY
 from tests.rehearsal.hosts import DATA
 from tests.rehearsal.manual import shown
 from tests.rehearsal.names import NAME
-from tests.rehearsal.programs import require
+from tests.rehearsal.programs import require, wait_until
 
 
 def reboot(cluster: Cluster) -> str:
@@ -24,15 +27,26 @@ def replace(cluster: Cluster) -> str:
     old = max(cluster.hosts)
     node, new = cluster.new_host()
     cluster.hosts[old].power_off()
-    cluster.operator.type(f"raftctl cluster new {NAME} {new.address}")
+    create, apply, swap = wait_until(lambda: _advised_replacement(cluster), "doctor advises a replacement")
+    cluster.operator.type(create.replace("HOST", new.address))
     admit_balancer(cluster.operator, [node])
-    cluster.operator.type(documented()[1], code=10)  # it names the machine that is off
+    cluster.operator.type(f"{apply.replace('DIR', 'wheels')} --yes", code=10)  # it names the machine that is off
     cluster.replace_host(old, node, new)
-    cluster.operator.type(f"raftctl replace-node {old} --with {new.address} --yes --confirm {NAME}")
+    cluster.operator.type(f"{swap.replace('HOST', new.address)} --yes --confirm {NAME}")
     cluster.balancer.serve(cluster.hosts)
     voters = cluster.status(node)["membership"]["configs"]
     require(voters == [sorted(cluster.hosts)], f"the voters are {voters}")
     return f"node {node} replaced node {old}"
+
+
+def _advised_replacement(cluster: Cluster) -> list[str]:
+    findings = json.loads(cluster.operator.type("raftctl doctor -o json || true"))["data"]["findings"]
+    for finding in findings:
+        lines = [shlex.join(command) for command in finding["fix_commands"]]
+        for first, line in enumerate(lines):
+            if "cluster new" in line:
+                return lines[first : first + 3]
+    return []
 
 
 def remove(cluster: Cluster) -> str:
