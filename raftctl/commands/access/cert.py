@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, utc
-from raft_engine.common.settings.token_lines import LIMITED_ROLES, TokenLine, shown_prefixes
+from raft_engine.common.settings.token_lines import TokenLine
 from raftctl.advice import HOST, NAME, Advice, Command, Placeholder
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import inspect
 from raftctl.commands.access.credential_steps import (
+    check_stays_limited,
     folder_at,
     other_context,
     tell,
@@ -44,7 +45,7 @@ from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine
 from raftctl.credentials.machine_notes import notes_of
 from raftctl.credentials.machines import context_of, machines_of
 from raftctl.credentials.renewal import FOLDER
-from raftctl.credentials.tokens import as_typed, check_role, checked_prefixes, owner_name
+from raftctl.credentials.tokens import check_role, checked_prefixes, owner_name
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -281,23 +282,13 @@ def _with_present_rights(folder: CertificateFolder, wanted: Wanted) -> Wanted:
 
 
 def _check_stays_limited(folder: CertificateFolder, wanted: Wanted) -> None:
-    """Refuse to give a limited client all keys, because --prefix is easily forgotten when a role is repeated or lowered."""
-    if wanted.prefixes or wanted.role in {"", "monitor"} or not any(line.prefixes for line in folder.tokens()):
-        return
-    present = _with_present_rights(folder, wanted)
-    if not present.prefixes:
+    if wanted.prefixes or not wanted.role or not any(line.prefixes for line in folder.tokens()):
         return
     name = wanted.stem.removeprefix("client-")
-    role = wanted.role if wanted.role in LIMITED_ROLES else present.role
-    keep = Command("cert client", name, renew=not wanted.has_new_id, new_id=wanted.has_new_id, role=role)
-    hint = Advice(
-        "to keep the limit",
-        folder.command(keep.with_options(prefix=as_typed(present.prefixes))),
-        "to lift it, first revoke the certificate",
-        folder.command(Command("token revoke", *(line.id for line in folder.lines_of(wanted.stem)))),
-    )
-    message = f"{name} is limited to {shown_prefixes(present.prefixes)}, but --role without --prefix is for all keys"
-    raise CtlError("refused", message, unchanged=True, hint=hint)
+    exists = folder.certificate(wanted.stem).exists()
+    again = Command("cert client", name, renew=exists and not wanted.has_new_id, new_id=wanted.has_new_id)
+    replaced = folder.lines_of(wanted.stem) if exists else []
+    check_stays_limited(folder, name, wanted.role, lambda kept: again.with_options(role=kept), replaced)
 
 
 @timeout_means(None)

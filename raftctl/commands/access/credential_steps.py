@@ -4,9 +4,10 @@ change of its files.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from raft_engine.common.settings.token_lines import LIMITED_ROLES, TokenLine, shown_prefixes
 from raftctl.advice import Advice, Command, Labelled
 from raftctl.client.context_members import context_with_credentials
 from raftctl.config.settings import Flags, Settings
@@ -15,7 +16,8 @@ from raftctl.credentials.folder_choice import choose_folder, cluster_of, is_name
 from raftctl.credentials.machine_folder import Machine
 from raftctl.credentials.machines import context_of, machines_in_use
 from raftctl.credentials.renewal import FOLDER
-from raftctl.credentials.tokens import has_admin, owner_name
+from raftctl.credentials.tokens import as_typed, has_admin, owner_name
+from raftctl.errors import CtlError
 from raftctl.session import Session
 from raftctl.text import printable
 
@@ -151,3 +153,29 @@ def tell_how_to_hand_over(session: Session, folder: CertificateFolder, certifica
         theirs = [path for path in certificates if str(path.absolute()) != entry.cert]
         exports = [Command("context export", cert=path, **other_context(folder)) for path in theirs]
         tell(session, "To hand a certificate to its owner in one file:", Advice(*exports))
+
+
+def check_stays_limited(
+    folder: CertificateFolder, name: str, role: str, again: Callable[[str], Command], replaced: Sequence[TokenLine] = ()
+) -> None:
+    """Check a new credential without prefixes, because --prefix is easily forgotten in a rotation.
+
+    Args:
+        again: Returns the typed command with another role.
+        replaced: The lines of the certificate that the new one succeeds. Without them, all lines of the owner count.
+
+    Raises:
+        CtlError: `refused` if the owner is limited to prefixes, and would get all keys.
+    """
+    lines = replaced or [line for line in folder.tokens() if owner_name(line.name) == owner_name(name)]
+    with_keys = [line for line in lines if line.role != "monitor"]
+    if role == "monitor" or not with_keys or not all(line.prefixes for line in with_keys):
+        return
+    latest = with_keys[-1]
+    keep = again(role if role in LIMITED_ROLES else latest.role).with_options(prefix=as_typed(latest.prefixes))
+    revoke = Command("token revoke", *(line.id for line in with_keys))
+    hint = Advice(
+        "to keep the limit", folder.command(keep), "to lift it, choose another name, or first run", folder.command(revoke)
+    )
+    message = f"{name} is limited to {shown_prefixes(latest.prefixes)}, but a credential without --prefix is for all keys"
+    raise CtlError("refused", message, unchanged=True, hint=hint)

@@ -30,7 +30,7 @@ from raftctl.actions.perform import approve
 from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.models import NodeSettings
-from raftctl.commands.access.credential_steps import folder_at, tell_of_others, tell_of_tokens, to_apply
+from raftctl.commands.access.credential_steps import check_stays_limited, folder_at, tell_of_others, tell_of_tokens, to_apply
 from raftctl.commands.completers import typed_option
 from raftctl.commands.options import CertDirOption, LimitOption, argument, option
 from raftctl.config.file import text_of
@@ -95,11 +95,13 @@ def create(
     secret = created.secret.encode() + b"\n"
     # The token and its line are written together, or not at all. In a dry run, `folder` only makes its checks.
     with folder.together() if updates_tokens_file else nullcontext():
+        if updates_tokens_file and not prefix:
+            target = _free_name(path, name) if not is_piped and path.exists() else to
+            check_stays_limited(folder, name, role, lambda kept: Command("token create", kept, name, to=target))
         if not is_piped:
             again = Command("token create", role, name, to=_free_name(path, name), dir=directory, prefix=prefix)
             folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
         if updates_tokens_file:
-            _warn_if_limit_is_missing(session, folder, created.line)
             folder.change_tokens(add=[created.line])
     if session.flags.dry_run:
         _show_plan_of_token(session, created.line, path, folder.tokens_file if updates_tokens_file else None)
@@ -110,14 +112,6 @@ def create(
     else:
         _show_token(session, created.line, path)
     _tell_how_to_deliver(session, folder, created.line, is_in_tokens_file=updates_tokens_file)
-
-
-def _warn_if_limit_is_missing(session: Session, folder: CertificateFolder, new: TokenLine) -> None:
-    """Warn if an owner with limited credentials gets one for all keys, as when --prefix is forgotten in a rotation."""
-    earlier = [line for line in folder.tokens() if owner_name(line.name) == new.name]
-    if earlier and all(line.prefixes for line in earlier) and not new.prefixes and new.role != "monitor":
-        limits = shown_prefixes(earlier[-1].prefixes)
-        session.output.warn(f"{new.name} was limited to {limits}, but without --prefix the new token is for all keys")
 
 
 def _show_plan_of_token(session: Session, line: TokenLine, path: Path, tokens_file: Path | None) -> None:

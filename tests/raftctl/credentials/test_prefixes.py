@@ -78,9 +78,31 @@ def test_a_certificate_does_not_lose_its_limit_by_a_forgotten_option(raftctl, to
     assert limits(tokens) == [None]
 
 
-def test_a_second_token_without_the_prefixes_causes_a_warning(raftctl, tokens):
+@pytest.mark.parametrize("first", ["token create write shop", "cert client shop --role write"])
+@pytest.mark.parametrize("second", ["token create write Shop", "token create admin shop --to second"])
+def test_a_limited_owner_gets_no_token_for_all_keys(raftctl, tokens, first, second):
+    raftctl(f"{first} --prefix a/")
+    raftctl("token create monitor shop --to watching")
+    before = sorted(tokens.parent.parent.iterdir())
+    keep, _revoke = raftctl(f"{second} -o json", code=5).error["hint_commands"]
+    assert sorted(tokens.parent.parent.iterdir()) == before
+    raftctl("", *keep[1:])
+    assert limits(tokens) == [Limit(Role.WRITE, (b"a/",)), None, Limit(Role.WRITE, (b"a/",))]
+
+
+def test_the_owner_of_a_limited_token_gets_no_certificate_for_all_keys(raftctl, tokens):
     raftctl("token create write shop --prefix a/")
-    assert "was limited to a/" in raftctl("token create write shop --to second").err
+    keep, _revoke = raftctl("cert client shop --role write -o json", code=5).error["hint_commands"]
+    raftctl("", *keep[1:])
+    assert limits(tokens) == [Limit(Role.WRITE, (b"a/",))] * 2
+
+
+def test_the_limit_of_a_token_is_lifted_by_revoking_it_first(raftctl, tokens):
+    raftctl("token create write shop --prefix a/")
+    _keep, revoke = raftctl("token create write shop --to second -o json", code=5).error["hint_commands"]
+    raftctl("", *revoke[1:])
+    raftctl("token create write shop --to second")
+    assert limits(tokens) == [None]
 
 
 def test_the_list_of_the_nodes_has_the_real_roles(cluster, raftctl, tmp_path, monkeypatch):
