@@ -46,8 +46,10 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     yield from _expiring_intermediates(facts)
     yield from _expiring_authorities(facts)
+    # A certificate that ends with its CA cannot be prolonged alone. The CA's finding has the steps in their order.
+    ends_of_authorities = {(one.subject, one.not_after) for one in _raftctl_cas_of_nodes(facts) if _is_due(one)}
     for node, certificate in sorted(known_certificates(facts).items()):
-        if _is_due(certificate):
+        if _is_due(certificate) and (certificate.issuer, certificate.not_after) not in ends_of_authorities:
             yield _expiring_certificate("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
     yield from _undelivered_certificates(facts)
 

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import re
 import ssl
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
@@ -53,7 +54,10 @@ from raftctl.errors import CtlError, os_errors_as, usage
 from raftctl.text import for_shell, listed
 
 AUTHORITY_DAYS: Final = 3650
-NODE_DAYS: Final = 365
+_UNTIL_AUTHORITY_ENDS: Final = sys.maxsize
+"""The days of a node's certificate. No certificate outlives its CA."""
+_EARLIER_NODE_DAYS: Final = 365
+"""The default up to 0.9.0, which a renewal does not keep."""
 CLIENT_DAYS: Final = 90
 _AUTHORITY: Final = "ca"
 _THIS_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
@@ -307,9 +311,10 @@ class CertificateFolder:
             present = certificates_in(self.certificate(wanted.stem))[0]
             authority_expiries = {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}
             was_shortened = present.not_after in authority_expiries  # no certificate outlives its CA
-            if not was_shortened:
-                return max(1, round((present.not_after - present.not_before) / 86400))
-        return NODE_DAYS if wanted.is_node else CLIENT_DAYS
+            days = max(1, round((present.not_after - present.not_before) / 86400))
+            if not was_shortened and not (wanted.is_node and days == _EARLIER_NODE_DAYS):
+                return days
+        return _UNTIL_AUTHORITY_ENDS if wanted.is_node else CLIENT_DAYS
 
     def _describe(self, stem: str, pair: Pair) -> Made:
         """Return the paths and the content of a new certificate. A node's paths are in its machine's directory, if any."""

@@ -59,6 +59,11 @@ LEFTOVERS = [
         "The programs and alerts of 0.9.0 print these addresses. The next release lists those that 0.10 prints.",
     ),
     (
+        "raftctl/credentials/certificate_folder.py",
+        "_EARLIER_NODE_DAYS",
+        "raftctl 0.9.0 made the certificates of nodes for a year, and their renewal must not keep that lifetime.",
+    ),
+    (
         "raftctl/error_codes.py",
         "another_life",
         "A node of 0.9.0 sends this code in place of `incarnation_changed`.",

@@ -130,7 +130,12 @@ def node(
     nodes: Annotated[list[str], argument("ID[=HOST,…]...", "Node id, and the addresses of its machine.")],
     host: Annotated[list[str] | None, option("--host HOST", "Address to add to every certificate; repeatable.")] = None,
     days: Annotated[
-        int | None, option("--days N", "Days of validity; default: 365, or as before for a renewal.", min=1)
+        int | None,
+        option(
+            "--days N",
+            "Days of validity; default: as long as the CA, or as before for a renewal. Apple's browsers accept at most 825.",
+            min=1,
+        ),
     ] = None,
     renew: RenewOption = False,
     directory: CertDirOption = None,
@@ -295,7 +300,10 @@ def _check_stays_limited(folder: CertificateFolder, wanted: Wanted) -> None:
 def renew(
     session: Session,
     names: Annotated[list[str] | None, argument("[NAME...]", "A node (such as node-2) or a client; default: all.")] = None,
-    days: Annotated[int | None, option("--days N", "Days of validity; default: the same as before.", min=1)] = None,
+    days: Annotated[
+        int | None,
+        option("--days N", "Days of validity; default: as before, but a node's 365 days become those of the CA.", min=1),
+    ] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Renew the certificates of nodes and clients.

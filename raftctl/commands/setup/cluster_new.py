@@ -78,7 +78,13 @@ def new(
     ] = None,
     admin: Annotated[str, option("--admin NAME", "Name in the admin's certificate.")] = "admin",
     days: Annotated[
-        int | None, option("--days N", "Days of validity; default: 365 for a node, 90 for a client.", min=1, max=36500)
+        int | None,
+        option(
+            "--days N",
+            "Days of validity; default: as long as the CA for a node, 90 for a client. Apple's browsers accept at most 825.",
+            min=1,
+            max=36500,
+        ),
     ] = None,
     directory: CertDirOption = None,
 ) -> None:

@@ -72,7 +72,7 @@ def test_the_curve_the_extensions_and_the_dates_are_those_that_were_decided(raft
     raftctl("cert node 1=10.0.0.1")
     raftctl("cert client alice")
     now = datetime.now(UTC)
-    for stem, days in (("ca", 3650), ("node-1", 365), ("client-alice", 90)):
+    for stem, days in (("ca", 3650), ("node-1", 3650), ("client-alice", 90)):
         text = text_of(folder / f"{stem}.crt")
         for part in (
             "NIST CURVE: P-256",
@@ -165,6 +165,14 @@ def test_a_certificate_ends_with_its_authority_at_the_latest(raftctl, tmp_path):
     made = raftctl(f"cert node 1=10.0.0.1 --dir {tmp_path}/short -o json").data["items"][0]
     shown = raftctl(f"cert show --dir {tmp_path}/short -o json").data["items"]
     assert [made["not_after"]] * 2 == [item["not_after"] for item in shown]
+
+
+@pytest.mark.parametrize(("first", "renewed"), [("", 20000), ("--days 365", 20000), ("--days 800", 800)])
+def test_a_node_is_renewed_for_as_long_as_its_authority_unless_it_had_a_chosen_lifetime(raftctl, folder, first, renewed):
+    raftctl(f"cert node 1=10.0.0.1 {first}")
+    raftctl("cert ca --renew --days 20000")
+    [made] = raftctl("cert renew -o json").data["items"]
+    assert (datetime.fromisoformat(made["not_after"]) - datetime.fromisoformat(made["not_before"])).days == renewed
 
 
 def test_the_last_day_of_a_certificate_is_one_day(raftctl, tmp_path):

@@ -338,4 +338,4 @@ def test_a_renewal_keeps_each_lifetime(raftctl, here):
     raftctl("cert client bob --role read --days 1000")
     raftctl("cert renew")
     made = [certificates_in(Path(f"certs/{stem}.crt"))[0] for stem in ("node-1", "client-admin", "client-bob")]
-    assert [round((one.not_after - one.not_before) / 86400) for one in made] == [365, 90, 1000]
+    assert [round((one.not_after - one.not_before) / 86400) for one in made] == [3650, 90, 1000]
