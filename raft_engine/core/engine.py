@@ -170,7 +170,14 @@ class Engine:
         state = self.state
         damaged = state.why_out_of_service()
         out_of_service = "" if damaged is None else damaged.detail
-        return Outline(state.known_leader, state.applied, state.effective, out_of_service, state.recovery)
+        return Outline(
+            state.known_leader,
+            state.applied,
+            state.effective,
+            out_of_service,
+            state.recovery,
+            reporting.knows_of_removal(state),
+        )
 
     def start(self, now: Millis) -> list[Command]:
         """Return the first commands. Call it once, before any event."""

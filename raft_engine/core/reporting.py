@@ -112,9 +112,9 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
         hint = "check the disk and the kernel log of this machine; the node returns by itself when the disk answers"
         alarms.append(Alarm("disk_stalled", state.stall, hint, state.me.node_id))
     if state.is_removed:
-        alarms.append(_removal_alarm(state.me.node_id, "according to the other voters"))
+        alarms.append(removal_alarm(state.me.node_id, "according to the other voters"))
     elif _has_removed_itself(state):
-        alarms.append(_removal_alarm(state.me.node_id, "while it led"))
+        alarms.append(removal_alarm(state.me.node_id, "while it led"))
     leader = state.leader
     if leader is None:
         return alarms
@@ -125,10 +125,15 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
     return alarms
 
 
-def _removal_alarm(me: NodeId, circumstance: str) -> Alarm:
+def removal_alarm(me: NodeId, circumstance: str) -> Alarm:
     detail = f"node {me} was removed from the cluster, {circumstance}"
     hint = Hint("stop the node", run("to bring it back", "raftctl member add HOST --voter"))
     return Alarm("removed", detail, hint, me)
+
+
+def knows_of_removal(state: RaftState) -> bool:
+    """Return whether this node has the alarm `removed`."""
+    return state.is_removed or _has_removed_itself(state)
 
 
 def _has_removed_itself(state: RaftState) -> bool:

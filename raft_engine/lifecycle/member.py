@@ -714,6 +714,14 @@ class Member:
         self._joined.note_hello(peer, hello.cluster_id)
         self._older_members.note_hello(peer.node_id, hello.release)
 
+    def other_members(self) -> dict[NodeId, NodeAddress]:
+        """Return the other members. A node whose log is wiped or damaged takes those that it remembers."""
+        metrics = self.last_metrics if self.raft is None else self.raft.metrics()
+        members = {} if metrics is None else metrics.membership.membership.nodes
+        remembered = {peer.node_id: NodeAddress(raft, "") for peer, raft in self._fencing.boots.addresses.items()}
+        known = members or remembered or self.identity.membership.nodes
+        return {node_id: address for node_id, address in known.items() if node_id != self.me.node_id}
+
     async def ask_status(self, node_id: NodeId, address: NodeAddress, digest_at: int | None = None) -> bytes:
         """Return the status of another member as JSON or, with `digest_at`, its digest at that index.
 

@@ -105,6 +105,10 @@ class NodeControl(Protocol):
         """For each cluster that this cluster replaced, the last entry that was taken over, by cluster id."""
 
     @property
+    def is_removed(self) -> bool:
+        """Whether the node knows that it was removed from the cluster."""
+
+    @property
     def incarnation(self) -> Incarnation: ...
 
     @property

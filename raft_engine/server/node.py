@@ -15,13 +15,15 @@ import os
 import signal
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from raft_engine import __version__, is_compiled
+from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
 from raft_engine.common.system.threads import in_daemon_thread, in_thread, release_threads
+from raft_engine.core.reporting import removal_alarm
 from raft_engine.kv.expiry import ExpiryCounts
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
@@ -33,8 +35,10 @@ from raft_engine.management.control import Application
 from raft_engine.server.address_warnings import address_warnings
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import CertificateWatch, load_in_thread
+from raft_engine.server.decommissioned import Decommissioned, is_refused_by_voters
 from raft_engine.server.node_config import NodeConfig, settings_by_name, why_not_reached
 from raft_engine.server.outages import Outages
+from raft_engine.server.peer_revocations import ASK_REVOKED, PeerRevocations, report_of
 from raft_engine.server.scrub import Scrub
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.server.token_file import TokenFile
@@ -56,15 +60,17 @@ from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit
 from raft_engine.types.comparison import Comparison
 from raft_engine.types.deploys import ASK_NEEDS, Needs, SetAside
-from raft_engine.types.ids import Incarnation
+from raft_engine.types.ids import Incarnation, NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
-from raft_engine.types.metrics import Alarm
+from raft_engine.types.metrics import Alarm, is_removed
 
 if TYPE_CHECKING:
     from raft_engine.management.http.server import ManagementServer
 
 logger = logging.getLogger("raft_engine.node")
+
+_REFUSALS_INTERVAL_S: Final = 0.5
 
 
 class Host(ABC):
@@ -227,6 +233,11 @@ class Node:
         )
         self.early_copy = EarlyCopy(self.member)
         self._upload = UploadedBackup(self.member, lambda: self.advertised, lambda: host.state_kind)
+        self._revocations = PeerRevocations(
+            config.security, self.member.other_members, self.member.ask_status, self._update_security
+        )
+        self._decommissioned = Decommissioned(lambda: self.election_timeout_max_ms)
+        self.tls.decommissioned = self._refused_nodes
 
     @classmethod
     async def open(
@@ -283,6 +294,7 @@ class Node:
             else:
                 await node.member.start_raft()
             await host.check_start()
+            await node._learn_refusals()
             await node._listen()
         except BaseException:
             await node.close()
@@ -332,6 +344,19 @@ class Node:
         await self.member.close()
         release_threads()
 
+    async def _learn_refusals(self) -> None:
+        """Find out whom to refuse although the node's own files admit them, and keep that up to date."""
+        self._watches.append(asyncio.create_task(self._revocations.keep_asking(), name="raft-revocations"))
+        await self._revocations.first_answers()
+        self._update_security()
+        self._watches.append(asyncio.create_task(self._follow_members(), name="raft-decommissioned"))
+
+    async def _follow_members(self) -> None:
+        while True:
+            await asyncio.sleep(_REFUSALS_INTERVAL_S)
+            if self.config.security.notes.decommissioned:
+                self._update_security()
+
     async def _listen(self) -> None:
         if self.config.listen_management:
             from raft_engine.management.http.server import ManagementServer  # an application may have no endpoint
@@ -353,7 +378,7 @@ class Node:
                 sources.append(self._tokens)
             if self.config.tls is not None:
                 sources.append(self._certificates)
-        self._watches = [
+        self._watches += [
             asyncio.create_task(source.watch.keep_checking(source.check), name="raft-files") for source in sources
         ]
 
@@ -441,14 +466,16 @@ class Node:
     async def _answer_member(self, question: int | None) -> bytes:
         """Return the JSON answer to another member's status request.
 
-        The request's field `digest_at` carries one of four questions:
-        None asks for the status, `ASK_NEEDS` for `Host.needs`, and `ASK_ROOM` for the
-        room on the disk. Any other value goes to the scrub, which reads it as the index of a digest.
+        The request's field `digest_at` carries one of five questions:
+        None asks for the status, `ASK_NEEDS` for `Host.needs`, `ASK_ROOM` for the room on the disk, and `ASK_REVOKED` for
+        the revoked credentials. Any other value goes to the scrub, which reads it as the index of a digest.
         """
         if question is None:
             return await self._encoded_status()
         if question == ASK_ROOM:
             return msgspec.json.encode(None if self.reserve is None else await self.reserve.own.fresh_report())
+        if question == ASK_REVOKED:
+            return report_of(self.config.security)
         if question == ASK_NEEDS:
             return msgspec.json.encode(await self._host.needs())
         return b"null" if self.scrub is None else await self.scrub.answer(question)
@@ -488,15 +515,46 @@ class Node:
                 "no admin is left in %s, so no client can change members or rebuild this node", config.tokens_file
             )
         self.config = config
-        self.security = config.security
+        self._revocations.note_file(config.security)
+        self._update_security()
         self.member.dual_stack.use(config.raft_ipv4)
         self._management_stack.use(config.management_ipv4)
+
+    def _update_security(self) -> None:
+        """Set `security` to the rules of the files, with whom the node refuses beyond them."""
+        before = self.security
+        now = msgspec.structs.replace(
+            self.config.security, refused_ids=self._revocations.ids, refused_nodes=self._refused_nodes()
+        )
+        if now != before:  # a new object makes the endpoint check all of its clients again
+            self.security = now
+        if now.refused_nodes - before.refused_nodes:
+            self.tls.on_change()  # closes their connections
+
+    def _refused_nodes(self) -> frozenset[NodeId]:
+        noted = self.config.security.notes.decommissioned
+        if not noted:
+            return noted
+        if self.raft is None:
+            return self._decommissioned.refused_without_engine(noted, self.member.other_members())
+        return self._decommissioned.refused(noted, self.raft.metrics())
 
     # -- what the endpoint sees --------------------------------------------------------------------
 
     @property
     def scrub(self) -> Scrub | None:
         return None if self.raft is None else self._scrub
+
+    @property
+    def is_removed(self) -> bool:
+        seen = self.member.last_metrics if self.raft is None else outline_of(self.raft)
+        return seen is not None and (is_removed(seen) or is_refused_by_voters(seen, self.tls.decommissioned_by))
+
+    def _removal_alarms(self) -> tuple[Alarm, ...]:
+        """Return the alarm `removed` for a node whose engine cannot learn of the removal, because the voters refuse it."""
+        if self.raft is None or not self.is_removed or is_removed(outline_of(self.raft)):
+            return ()
+        return (removal_alarm(self.node_id, "and the voters refuse it as decommissioned"),)
 
     @property
     def comparison(self) -> Comparison | None:
@@ -570,6 +628,7 @@ class Node:
             *self._certificates.alarms,
             *self._tokens.alarms,
             *self.member.alarms,
+            *self._removal_alarms(),
             *self.member.forming.directory_alarms(),
             *self.audit.alarms,
             *(self.scrub.alarms() if self.scrub is not None else ()),

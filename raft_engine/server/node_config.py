@@ -31,7 +31,7 @@ from raft_engine.config import Config, config_from_mapping, nearest
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import (
     Security,
-    Token,
+    TokensFile,
     allowed_hosts,
     host_name,
     load_tokens,
@@ -485,11 +485,11 @@ def read_security(
     except ValueError as error:
         raise ConfigError(f"{section}allowed_hosts: {error}") from error
     try:
-        tokens, alarms = ((), ()) if tokens_file is None else read_tokens(tokens_file)
+        in_file, alarms = (TokensFile(), ()) if tokens_file is None else read_tokens(tokens_file)
     except ConfigError as error:
         raise TokensSettingError(f"{section}tokens: {error}") from error
     trusted_proxies = tuple(_proxy_network(proxy, section) for proxy in proxies)
-    return Security(allowed, tokens, tls, trusted_proxies), alarms
+    return Security(allowed, in_file.tokens, tls, trusted_proxies, in_file.notes), alarms
 
 
 def _proxy_network(written: object, section: str) -> Network:
@@ -513,20 +513,20 @@ def _wording_of_risks(config: NodeConfig) -> Wording:
     )
 
 
-def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
+def read_tokens(path: Path) -> tuple[TokensFile, tuple[Alarm, ...]]:
     """Return the tokens in a file, and an alarm if other users can read or change the file.
 
     Raises:
         ConfigError: The file cannot be read, or is invalid.
     """
-    tokens = load_tokens(path)
+    in_file = load_tokens(path)
     try:
         exposed = why_tokens_exposed(path)
     except OSError as error:  # the file was removed in between
         raise ConfigError(f"{path} cannot be read: {error}") from error
     hint = f"make the node's user the owner of the file, then run: chmod 600 {quote(str(path))}"
     alarms = (Alarm(TOKENS_EXPOSED, exposed, hint),) if exposed else ()
-    return tokens, alarms
+    return in_file, alarms
 
 
 # -- values ----------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from raft_engine.errors import ConfigError
-from raft_engine.management.protocol.access import Token
+from raft_engine.management.protocol.access import TokensFile
 from raft_engine.server.file_hints import to_restore_files
 from raft_engine.server.file_watch import FileWatch
 from raft_engine.server.node_config import TOKENS_EXPOSED, NodeConfig, read_tokens
@@ -50,18 +50,18 @@ class TokenFile:
             return
         self._checked = config
         try:
-            tokens, exposure_alarms = await self.watch.read([path], lambda: read_tokens(path))
+            in_file, exposure_alarms = await self.watch.read([path], lambda: read_tokens(path))
         except ConfigError as error:
             self._warn(str(error), config)
             return
         self.alarms = ()
         if self._config() is not config:  # the settings were replaced during the read; the next check reads again
             return
-        updated = _updated_if_changed(config, tokens, exposure_alarms)
+        updated = _updated_if_changed(config, in_file, exposure_alarms)
         if updated is not None:
             self._checked = updated
             self._use(updated)
-            logger.info("tokens were read again from %s: %s", path, ", ".join(token.name for token in tokens))
+            logger.info("tokens were read again from %s: %s", path, ", ".join(token.name for token in in_file.tokens))
 
     def _warn(self, why: str, config: NodeConfig) -> None:
         detail = f"{why}; the earlier tokens stay in use"
@@ -72,13 +72,11 @@ class TokenFile:
         self.alarms = (alarm,)
 
 
-def _updated_if_changed(
-    config: NodeConfig, tokens: tuple[Token, ...], exposure_alarms: tuple[Alarm, ...]
-) -> NodeConfig | None:
+def _updated_if_changed(config: NodeConfig, in_file: TokensFile, exposure_alarms: tuple[Alarm, ...]) -> NodeConfig | None:
     """Return the settings with the tokens and the alarms of the file, or None if they have both already."""
     other_alarms = [alarm for alarm in config.alarms if alarm.code != TOKENS_EXPOSED]
     alarms = (*other_alarms, *exposure_alarms)
-    if tokens == config.security.tokens and set(alarms) == set(config.alarms):
+    security = msgspec.structs.replace(config.security, tokens=in_file.tokens, notes=in_file.notes)
+    if security == config.security and set(alarms) == set(config.alarms):
         return None
-    security = msgspec.structs.replace(config.security, tokens=tokens)
     return msgspec.structs.replace(config, security=security, alarms=alarms)

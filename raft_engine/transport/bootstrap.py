@@ -138,6 +138,8 @@ async def ask_once(
         raise NoAnswerError(f"{address} did not answer within {timeout_s:g} s") from error
     except OSError as error:
         raise NoAnswerError(f"{address} cannot be reached: {error.strerror or error}") from error
+    if node_id is not None:
+        tls.note_answer(node_id, is_decommissioned=isinstance(reply, Refused) and reply.is_decommissioned)
     if isinstance(reply, Answer) and (why := tls.why_no_peer(connection.certificate, reply.reply.node_id)):
         raise TransportError(f"{address} answers as node {reply.reply.node_id}, but {why}")
     return reply

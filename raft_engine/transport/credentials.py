@@ -153,6 +153,10 @@ class NodeTls:
         """Called when a node has connected with TLS."""
         self.links: Callable[[], dict[NodeId, bool]] = dict
         """Returns, for each connected member, whether the connection uses TLS."""
+        self.decommissioned: Callable[[], frozenset[NodeId]] = frozenset
+        """Returns the nodes whose certificates may not connect to this node at present."""
+        self.decommissioned_by: set[NodeId] = set()
+        """The nodes whose last answer was that this node is decommissioned."""
         self._trusted_fingerprints: set[str] = set()
         """The fingerprints of certificates that were verified against CAs which are all still trusted."""
         self._trusted_contexts = WeakSet[ssl.SSLContext]()
@@ -261,7 +265,21 @@ class NodeTls:
         """Return why an open connection must end under the present settings, or ""."""
         if certificate is not None and self.loaded is not None and certificate.fingerprint not in self._trusted_fingerprints:
             return "the CA of its certificate is not accepted any more"
-        return self.why_no_peer(certificate, node_id)
+        return self.why_no_peer(certificate, node_id) or self.why_decommissioned(certificate, node_id)
+
+    def why_decommissioned(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
+        """Return why a node that has passed `why_no_peer` may not connect, or "". This node may still dial it."""
+        if certificate is None or self.loaded is None:
+            return ""
+        ids = node_ids(certificate, self.loaded.settings.domain) if node_id is None else {node_id}
+        return "its certificate is that of a decommissioned node" if ids <= self.decommissioned() else ""
+
+    def note_answer(self, node_id: NodeId, *, is_decommissioned: bool) -> None:
+        """Record whether a node has refused this node as decommissioned."""
+        if is_decommissioned:
+            self.decommissioned_by.add(node_id)
+        else:
+            self.decommissioned_by.discard(node_id)
 
     def why_no_peer(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
         """Return why a certificate does not belong to the node `node_id`, or "" if it does.

@@ -249,6 +249,9 @@ class Link:
             TransportError: The answer is a refusal, or not from the peer. The connection then closes with this reason.
         """
         reply = decode_reply(frame)
+        self.identity.tls.note_answer(
+            self.peer.node_id, is_decommissioned=isinstance(reply, Refused) and reply.is_decommissioned
+        )
         if isinstance(reply, Refused):
             self._note_refusal(reply)
             raise TransportError(f"{self.address} refused: {reply.reason}")

@@ -109,6 +109,7 @@ class StatusHello(msgspec.Struct, frozen=True, tag="status", omit_defaults=True)
       (`types/comparison.py`) as an object, or null if the engine is stopped.
     - 0 asks the leader to append an entry at which every node computes its digest.
     - -1 asks for the acceptor's `Needs` (`types/deploys.py`).
+    - -3 asks for the ids that the acceptor's tokens file revokes (`server/peer_revocations.py`).
     """
 
     version: int
@@ -177,6 +178,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
         superseded_by: The id of the cluster that replaced the dialer's cluster.
         is_rival: A cluster replaced the dialer's cluster, but the dialer's process has kept running since
             before that, so both clusters run. The dialer records the acceptor as a rival.
+        is_decommissioned: The dialer is no member, and the acceptor's tokens file notes it as decommissioned.
     """
 
     reason: str
@@ -185,6 +187,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     is_unverified: bool = False
     superseded_by: str = ""
     is_rival: bool = False
+    is_decommissioned: bool = False
 
 
 Hello = PeerHello | BootstrapHello | ForwardHello | StatusHello | CopyHello

@@ -5,7 +5,7 @@ unknown boot is *verified* by dialing the member's own address, where the same b
 
 A peer passes these checks in turn before its messages count:
 
-1. `_on_hello`: its certificate names the node that it claims to be.
+1. `_on_hello`: its certificate names the node that it claims to be, and that node is not decommissioned.
 2. `_on_peer`: it belongs to this cluster, and wants this incarnation of this node.
 3. `_admit_or_verify`: its boot is known, or is verified now, unless this node cannot know the peer's address.
 4. `_admit_unless_stale`: its boot is not stale.
@@ -225,10 +225,13 @@ class Listener:
             connection.abort("a CA was removed during the handshake")
             return
         node_id = hello.node_id if isinstance(hello, PeerHello | StatusHello | CopyHello) else None
-        if why := self.identity.tls.why_no_peer(connection.certificate, node_id):
+        why_no_peer = self.identity.tls.why_no_peer(connection.certificate, node_id)
+        if why := why_no_peer or self.identity.tls.why_decommissioned(connection.certificate, node_id):
             claimed = "a process" if node_id is None else f"node {node_id}"
             self.warnings.warn("a peer is refused because of its certificate", f"{claimed}: {why}")
-            self._reply_and_end(connection, Refused(f"{self.identity.me} refuses {claimed}: {why}"))
+            self._reply_and_end(
+                connection, Refused(f"{self.identity.me} refuses {claimed}: {why}", is_decommissioned=not why_no_peer)
+            )
             return
         if connection.certificate is not None:
             self.identity.tls.met(connection.certificate, node_id)

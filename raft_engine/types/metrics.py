@@ -190,3 +190,9 @@ class Outline(msgspec.Struct, frozen=True, gc=False):
     membership: StoredMembership
     out_of_service: str
     recovery: Recovery | None
+    is_removed: bool
+
+
+def is_removed(seen: Outline | RaftMetrics) -> bool:
+    """Return whether an engine has learned that its node was removed."""
+    return seen.is_removed if isinstance(seen, Outline) else any(alarm.code == "removed" for alarm in seen.alarms)

@@ -13,7 +13,7 @@ from raftctl.credentials.renewal import in_folder
 def still_serving(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the removed nodes that run as services. This is a part of the rule `strangers`."""
     for node, url in facts.leftovers.nodes.items():
-        evidence = f"was removed, but still answers at {url} with its old data and tokens"
+        evidence = f"was removed, but still answers at {url} with its old tokens"
         yield Diagnosis(Severity.WARN, evidence, _apply(facts), node=node)
 
 

@@ -30,6 +30,7 @@ from raftctl.checks.recovery_advice import (
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Alarm, NodeStatus, Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
+from raftctl.cluster.sites import site_of
 from raftctl.cluster.states import Flow
 from raftctl.text import by_count, human_ms, listed, node_list
 
@@ -274,11 +275,13 @@ def to_save_last_copy(observed: Observation, node: int | None) -> Advice:
     """
     status = None if node is None else observed.status(node)
     is_of_cluster = status is not None and status.cluster_id == observed.cluster_id and not observed.is_etcd
-    if node is None or not is_of_cluster or not has_intact_data(observed, node):
+    if node is None or status is None or not is_of_cluster or not has_intact_data(observed, node):
         return Advice()
     if _sources(observed) or not any(one.is_damaged for one in observed.of_members):
         return Advice()
     keep = f"node {node} has intact data, though perhaps not the latest writes, so keep it and save that data"
+    if node not in observed.membership.nodes:  # a removed node serves no backup
+        return Advice(keep, site_of(status).while_stopped(f"node {node}", site_of(status).offline_backup))
     return Advice(keep, Command("backup save", FILE, node=node, stale=True))
 
 

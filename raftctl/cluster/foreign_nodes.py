@@ -10,9 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
-from raft_engine.common.settings.deployment import SAVED_KEYS
-from raft_engine.common.settings.service_layout import SERVICE_DATA
-from raftctl.advice import DIR, FILE, NAME, Advice, Command, EngineCommand
+from raftctl.advice import NAME, Advice, Command, EngineCommand
 from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.sites import site_of
 from raftctl.errors import CtlError
@@ -101,12 +99,10 @@ def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str, *, does_ex
         )
     if status.cluster == name:
         site = site_of(status)
-        # The arguments of `raft-engine backup` are known for a service. Otherwise the operator fills them in.
-        directory, file = (SERVICE_DATA, SAVED_KEYS) if site.deployment.is_service else (DIR, FILE)
         return Advice(
             "two clusters of this name run, and each may hold writes that the other lacks: decide which one to keep",
             'stop all nodes of the other cluster, and save its data (docs/disaster.md, "Two clusters")',
-            site.fit(EngineCommand("backup", directory, file)),
+            site.fit(site.offline_backup),
             f"if {cluster_id[:8]} is the one to keep, then on each node of the other cluster",
             site.fit(EngineCommand("new-cluster", config="node.toml", join=cluster_id)),
         )

@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from raft_engine.common.settings.deployment import SHIPPED, Deployment
-from raft_engine.common.settings.service_layout import SERVICE
-from raftctl.advice import Advice, Command, OtherCommand, Words
+from raft_engine.common.settings.deployment import SAVED_KEYS, SHIPPED, Deployment
+from raft_engine.common.settings.service_layout import SERVICE, SERVICE_DATA
+from raftctl.advice import DIR, FILE, Advice, Command, EngineCommand, OtherCommand, Words
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.pods import RECOVER, Pod, pod_at
 from raftctl.config.endpoint_url import host_and_port
@@ -57,6 +57,11 @@ class Site(NamedTuple):
     def to_restart(self) -> Command | None:
         """The command that restarts the node's process, if it is known."""
         return pod.to_restart if (pod := self.pod) else self.service("restart")
+
+    @property
+    def offline_backup(self) -> Command:
+        """The command that saves the stopped node's data. Its arguments are known only for a service."""
+        return EngineCommand("backup", *((SERVICE_DATA, SAVED_KEYS) if self.deployment.is_service else (DIR, FILE)))
 
     def while_stopped(self, node: str, command: Command) -> Advice:
         """Return the steps that run a command on a stopped node. `node` names it in the sentence."""

@@ -8,7 +8,7 @@ A second note of a timer, with the node `NOWHERE`, says that the machine of the 
 
 The notes are comments in the tokens file, so that they are shared together with its revocations, and so that earlier
 releases keep them. Their order means nothing, so two copies can be merged by keeping the lines of both. The machines get
-the file without the notes.
+only the notes of decommissioned nodes, whose certificates they then refuse.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from raft_engine.common.installer.clients import DECOMMISSIONED, decommissioned_in
 from raftctl.advice import Advice
 from raftctl.config.locking import exclusive
 from raftctl.config.reading import read_text
@@ -36,7 +37,6 @@ def _comment(pattern: str) -> re.Pattern[str]:
 
 
 _REMOVED: Final = _comment(r"removed: node ([0-9]{1,20})(?: at ([!-~]+))?")
-_DECOMMISSIONED: Final = _comment(r"decommissioned: node ([0-9]{1,20})")
 _TIMER: Final = _comment(r"timer: (backups|repairs) on node ([0-9]{1,20}) with token ([0-9a-f]+)")
 
 
@@ -75,13 +75,13 @@ class MachineNotes:
 def parse_notes(text: str) -> MachineNotes:
     return MachineNotes(
         removed={int(node): url for node, url in sorted(_REMOVED.findall(text))},
-        decommissioned={int(node) for node in _DECOMMISSIONED.findall(text)},
+        decommissioned=decommissioned_in(text),
         timers={TimerNote(name, int(node), token_id) for name, node, token_id in _TIMER.findall(text)},
     )
 
 
 def without_notes(text: str) -> str:
-    for pattern in (_REMOVED, _DECOMMISSIONED, _TIMER):
+    for pattern in (_REMOVED, DECOMMISSIONED, _TIMER):
         text = pattern.sub("", text)
     return text
 

@@ -21,6 +21,7 @@ from raft_engine.common.installer.clients import unknown_to
 from raft_engine.common.installer.credentials import file_names
 from raft_engine.common.installer.machine import InstallError
 from raft_engine.common.installer.settings import merged, parse_settings, why_invalid, with_settings
+from raft_engine.management.protocol.access import load_tokens
 from raft_engine.server.node_config import load_node_config
 from raftctl.credentials.certificate_folder import wanted_client, wanted_node
 from raftctl.runbook.apply.delivery import files_of
@@ -150,6 +151,20 @@ def test_a_token_that_was_revoked_before_the_adoption_does_not_return(host, vers
     assert (revoked.id in error, new.id in error) == (True, False)
     host.folder.change_tokens(revoke=[revoked])
     assert new.id in str(host.install()["changes"])
+
+
+@pytest.mark.slow
+def test_a_decommissioned_node_stays_noted_until_it_is_a_member_again(host):
+    def notes_after(*decommissioned, members=()):
+        changes = host.ask(files=files_of(host.folder, 1, decommissioned), members=[*members]).changes
+        return load_tokens(host.etc / "tokens").notes.decommissioned, bool(changes)
+
+    host.install()
+    assert notes_after(4) == ({4}, True)
+    assert notes_after() == ({4}, False)  # from a colleague's copy, which lacks the note
+    append(host.folder.tokens_file, "# decommissioned: node 5\n# decommissioned: node 1\n")
+    assert notes_after(members=[1]) == ({4, 5}, True)
+    assert notes_after(members=[1, 4]) == ({5}, True)
 
 
 @pytest.mark.slow

@@ -269,6 +269,7 @@ class FakeNode:
     cluster = "demo"
     cluster_id = "c" * 32
     has_store = True
+    is_removed = False
     forwarder = None
     reserve = None
     forwards_writes = False

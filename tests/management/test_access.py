@@ -181,7 +181,7 @@ def write(path, text, mode=0o600):
 
 def test_a_token_file_holds_roles_names_and_hashes(tmp_path):
     text = f"# who\n\nread  grafana  {hash_token('one')}\nadmin alice {hash_token('two')}\n"
-    tokens = load_tokens(write(tmp_path / "tokens", text))
+    tokens = load_tokens(write(tmp_path / "tokens", text)).tokens
     security = Security(hosts=frozenset(), tokens=tokens)
     assert [(token.role, token.name) for token in tokens] == [(Role.READ, "grafana"), (Role.ADMIN, "alice")]
     assert "grafana" == security.token_of(hashlib.sha256(b"one").digest()).name

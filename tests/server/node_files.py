@@ -44,9 +44,9 @@ class Files:
             text += f"[bootstrap]\nmembers = {{ {members} }}\n"
         return text
 
-    async def open(self, node_id: int, ending: asyncio.Event | None = None) -> Node:
+    async def open(self, node_id: int, ending: asyncio.Event | None = None, **how) -> Node:
         path = self.path(node_id)
-        return await Node.open(load_node_config(path), KeyValueHost(), ending, settings_file=SettingsFile(path))
+        return await Node.open(load_node_config(path), KeyValueHost(), ending, settings_file=SettingsFile(path), **how)
 
 
 def _table(name: str, settings: dict | None) -> str:

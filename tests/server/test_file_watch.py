@@ -91,7 +91,7 @@ def test_a_comment_may_follow_a_token(tmp_path, rest):
     path = tmp_path / "tokens"
     path.write_text(f"admin ann {hash_token('a')}{rest}\nread #7 cert:a.example{rest}\n  # nothing\n")
     path.chmod(0o600)
-    assert [token.name for token in load_tokens(path)] == ["ann", "#7"]
+    assert [token.name for token in load_tokens(path).tokens] == ["ann", "#7"]
 
 
 async def test_repeated_checks_share_a_thread_that_ends_with_them(monkeypatch):

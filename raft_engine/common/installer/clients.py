@@ -8,16 +8,19 @@ The exception is a line that `raft-engine install` has delivered itself (`Reques
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
 from raft_engine.common.settings.token_lines import ID_DIGITS, TokenLine, owner_of, parse_line
 
 REVOKED: Final = "# revoked: "
-"""The prefix of the line of a revoked certificate, or of the id of a revoked token. Nodes skip it as a comment."""
+"""The prefix of the line of a revoked certificate, or of the id of a revoked token."""
 NEW_BELOW: Final = "# Add new credentials below this line."
 """The comment in a tokens file that ends the lines from before version 0.5."""
 ID: Final = re.compile(rf"[0-9a-f]{{{ID_DIGITS}}}")
+DECOMMISSIONED: Final = re.compile(r"^[ \t]*#[ \t]*decommissioned: node ([0-9]{1,20})[ \t]*$\n?", re.MULTILINE)
+"""Matches the note of a removed node whose certificate the members refuse."""
 
 
 def clients_in(text: str) -> list[TokenLine]:
@@ -36,6 +39,16 @@ def revoked_in(text: str) -> set[str]:
     token_ids = re.findall(rf"^{ID.pattern}\b", records, re.MULTILINE)
     certificate_ids = [one.id for one in clients_in(records)]
     return {*token_ids, *certificate_ids}
+
+
+def decommissioned_in(text: str) -> set[int]:
+    """Return the nodes that a tokens file notes as decommissioned."""
+    return {int(node) for node in DECOMMISSIONED.findall(text)}
+
+
+def with_decommissioned(text: str, nodes: Iterable[int]) -> str:
+    """Return a tokens file that notes exactly these nodes as decommissioned."""
+    return "".join(f"# decommissioned: node {node}\n" for node in sorted(nodes)) + DECOMMISSIONED.sub("", text)
 
 
 def unknown_to(sent: str, present: str) -> list[TokenLine]:

@@ -20,7 +20,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raft_engine.common.installer.clients import ID, NEW_BELOW, REVOKED, clients_in, revoked_in, unknown_to, with_clients
+from raft_engine.common.installer.clients import (
+    ID,
+    NEW_BELOW,
+    REVOKED,
+    clients_in,
+    decommissioned_in,
+    revoked_in,
+    unknown_to,
+    with_clients,
+    with_decommissioned,
+)
 from raft_engine.common.installer.machine import ETC, Changes, InstallError, Request, text_of
 from raft_engine.common.installer.record import Record
 from raft_engine.common.installer.settings import Settings
@@ -143,7 +153,7 @@ def put_credentials(request: Request, in_use: Settings, record: Record, changes:
     removable = record.owned_clients if request.owns_clients else []
     new_texts = []
     for setting, sent in intended(request, report.settings).items():
-        update = _update_of(setting, sent, report.settings, in_use, removable)
+        update = _update_of(setting, sent, report.settings, in_use, removable, request.members)
         if setting == "tls.ca":
             _check_shares_authority(update)
         if problem := _why_not_replace(update):
@@ -166,24 +176,30 @@ def _owned_after(request: Request, owned: set[str], tokens: _Update) -> set[str]
     return owned & {client.id for client in clients_in(tokens.new_text)}
 
 
-def _update_of(setting: str, sent: str, settings: Settings, in_use: Settings, removable: Collection[str]) -> _Update:
+def _update_of(
+    setting: str, sent: str, settings: Settings, in_use: Settings, removable: Collection[str], members: Collection[int]
+) -> _Update:
     """Compare the text that was `sent` for a setting with the file that the machine uses for it."""
     path = ETC / str(settings[setting])
     old_text = text_of(ETC / str(in_use.get(setting, path)))
-    new_text = _tokens_file(sent, old_text, removable) if setting == "security.tokens" else sent
+    new_text = _tokens_file(sent, old_text, removable, members) if setting == "security.tokens" else sent
     return _Update(setting, path, old_text, new_text, credentials_in(old_text), credentials_in(new_text))
 
 
-def _tokens_file(sent: str, present: str, removable: Collection[str]) -> str:
+def _tokens_file(sent: str, present: str, removable: Collection[str], members: Collection[int]) -> str:
     """Return the intended tokens file: the one that was sent, plus the present clients that it does not mention.
 
     Copies of a directory may list the same lines in different orders. The present file then stays as it is.
 
     Args:
         removable: The ids of the present clients that stay only if `sent` has their lines.
+        members: The nodes that are not decommissioned. Any other note stays, because the sender's copy may be outdated.
     """
     only_on_machine = [one for one in unknown_to(sent, present) if one.id not in removable]
     text = with_clients(sent, only_on_machine)
+    decommissioned = decommissioned_in(f"{sent}\n{present}").difference(members)
+    if decommissioned != decommissioned_in(text):
+        text = with_decommissioned(text, decommissioned)
     ids = [one.id for one in clients_in(text)]
     order_matters = len(set(ids)) < len(ids)  # a credential has lines with different roles
     has_same_lines = sorted(text.splitlines()) == sorted(present.splitlines())
@@ -228,7 +244,10 @@ def _put_update(update: _Update, history: set[str], changes: Changes) -> None:
 def _difference(update: _Update) -> str:
     added = [f"add {one}" for one in sorted(update.added)]
     removed = [f"remove {one}" for one in sorted(update.dropped)]
-    return ", ".join(added + removed)
+    noted_before, noted = decommissioned_in(update.old_text), decommissioned_in(update.new_text)
+    refused = [f"refuse decommissioned node {node}" for node in sorted(noted - noted_before)]
+    admitted = [f"admit node {node} again" for node in sorted(noted_before - noted)]
+    return ", ".join(added + removed + refused + admitted)
 
 
 # -- credentials that would return -----------------------------------------------------------------

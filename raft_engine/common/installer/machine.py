@@ -62,6 +62,7 @@ class Request:
         sender: The user, computer and path that the files come from.
         copy: The id of the sender's copy of the operator's directory.
         is_member: False if the cluster is known to lack this node. It is then started only if it has no data.
+        members: The nodes that the sender sees in the cluster. Their notes as decommissioned are deleted.
         is_up: Whether the sender sees the node take part in its cluster. If the node was also restarted since the last
             change, that change has succeeded, and the previous software and settings are forgotten.
         is_tried: Whether the plan has already found that the present software starts, so that it is not tried again.
@@ -82,6 +83,7 @@ class Request:
     starts: bool = False
     restarts: bool = False
     is_member: bool = True
+    members: list[int] = field(default_factory=list)
     allows_revoked: bool = False
     owns_clients: bool = False
     keeps_previous: bool = False

@@ -19,10 +19,12 @@ from collections.abc import Iterable
 from functools import lru_cache
 from pathlib import Path
 from shlex import quote
+from typing import NamedTuple
 
 import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
+from raft_engine.common.installer.clients import decommissioned_in, revoked_in
 from raft_engine.common.net.hosts import is_ip_address
 from raft_engine.common.settings.token_lines import TokenLine, parse_line
 from raft_engine.common.texts.text import UnreadableTextError, read_text
@@ -30,6 +32,7 @@ from raft_engine.common.tls import node_ids, why_exposed
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.proxies import Network
 from raft_engine.transport.tls_settings import TlsSettings
+from raft_engine.types.ids import NodeId
 
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
@@ -86,18 +89,35 @@ class Token(msgspec.Struct, frozen=True):
         return TokenLine(str(self.limit.role), self.name, self.digest, self.host, self.limit.prefixes)
 
 
+class Notes(msgspec.Struct, frozen=True):
+    """What the comments of a tokens file record: the ids of revoked credentials, and of decommissioned nodes."""
+
+    revoked: frozenset[str] = frozenset()
+    decommissioned: frozenset[NodeId] = frozenset()
+
+
+class TokensFile(NamedTuple):
+    tokens: tuple[Token, ...] = ()
+    notes: Notes = Notes()
+
+
 class Security(msgspec.Struct, frozen=True):
     """Who may use an endpoint.
 
     Attributes:
         tokens: If this is empty, every client that reaches the endpoint has all permissions.
         hosts: The accepted host names, in lower case and without a port.
+        refused_ids: The ids among `tokens` that other members have revoked.
+        refused_nodes: The decommissioned nodes that are refused at present.
     """
 
     hosts: frozenset[str]
     tokens: tuple[Token, ...] = ()
     tls: TlsSettings | None = None
     trusted_proxies: tuple[Network, ...] = ()
+    notes: Notes = Notes()
+    refused_ids: frozenset[str] = frozenset()
+    refused_nodes: frozenset[NodeId] = frozenset()
 
     @property
     def has_admin(self) -> bool:
@@ -112,7 +132,7 @@ class Security(msgspec.Struct, frozen=True):
         """
         if self.tls is None or self.why_not_accepted(certificate):
             return None
-        matching = [line for line in self.tokens if line.host and line.host in certificate.hosts]
+        matching = [line for line in self.tokens if line.host and line.host in certificate.hosts and self._is_valid(line)]
         if matching:
             return max(matching, key=_rank)
         nodes = sorted(node_ids(certificate, self.tls.domain))
@@ -124,6 +144,8 @@ class Security(msgspec.Struct, frozen=True):
             return "TLS was switched off"
         if certificate.fingerprint in self.tls.refuse:
             return "it is listed in tls.refuse"
+        if self.refused_nodes and (nodes := node_ids(certificate, self.tls.domain)) and nodes <= self.refused_nodes:
+            return "its node is decommissioned"
         if certificate.not_after < time.time() and not self.tls.accept_expired:
             return f"it expired on {utc(certificate.not_after)}"
         return ""
@@ -136,7 +158,10 @@ class Security(msgspec.Struct, frozen=True):
         for known in self.tokens:
             if hmac.compare_digest(known.digest, digest):
                 found = known
-        return found
+        return found if found is not None and self._is_valid(found) else None
+
+    def _is_valid(self, token: Token) -> bool:
+        return not self.refused_ids or token.line.id not in self.refused_ids
 
     def answers_for(self, host_header: str) -> bool:
         """Return whether a Host header (with or without port) is accepted.
@@ -187,8 +212,8 @@ def why_tokens_exposed(path: Path) -> str:
     return why_exposed(path)
 
 
-def load_tokens(path: Path) -> tuple[Token, ...]:
-    """Return the tokens of a file.
+def load_tokens(path: Path) -> TokensFile:
+    """Return the tokens and the notes of a file.
 
     Raises:
         ConfigError: The file is unreadable, other users can write it, or a line is invalid. The
@@ -212,4 +237,7 @@ def load_tokens(path: Path) -> tuple[Token, ...]:
             tokens.append(Token.of(line))
     if not tokens:
         raise ConfigError(f"{path} has no token; a line is `role name sha256:HEX`")
-    return tuple(tokens)
+    content = "\n".join(lines)
+    return TokensFile(
+        tuple(tokens), Notes(frozenset(revoked_in(content)), frozenset(map(NodeId, decommissioned_in(content))))
+    )

@@ -26,6 +26,7 @@ from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.conditions import read_preconditions
 from raft_engine.management.protocol.problems import ProblemError, malformed
 from raft_engine.management.protocol.request_response import Reply, json_reply
+from raft_engine.management.routes.kv_replies import check_not_removed
 from raft_engine.management.routes.ranges import wanted_range
 from raft_engine.storage.backup_format import BackupDescription, file_name
 from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
@@ -39,6 +40,7 @@ _BEGIN_CODES: Final = (
     "no_leader",
     "no_quorum",
     "blank",
+    "recovering",
     "snapshot_deferred",
     "precondition_failed",
     "raft_stopped",
@@ -99,6 +101,7 @@ async def begin_stream(call: Call, body: schema.BackupRequest) -> Reply:
 
 async def _begin(call: Call, body: schema.BackupRequest, *, as_stream: bool) -> Reply:
     """Begin a backup, and reply with its description if it is ready within the request's wait."""
+    check_not_removed(call.context.node)
     call.context.check_expectation(body.expect)
     if as_stream:
         kept = await _begin_streamed(call, body)
@@ -141,10 +144,11 @@ async def _begin_whole(call: Call, body: schema.BackupRequest) -> KeptBackup:
     "Download the backup, or a part of it with Range. The node keeps it until ten minutes after the last request.",
     query=("wait",),
     replies={200: _OCTETS, 206: _OCTETS, 304: ""},
-    codes=("backup_not_found", "range_not_satisfiable", "timed_out", "storage_failed"),
+    codes=("backup_not_found", "range_not_satisfiable", "recovering", "timed_out", "storage_failed"),
     has_tag=True,
 )
 async def fetch(call: Call) -> Reply:
+    check_not_removed(call.context.node)
     kept = call.context.backups.find(call.path["id"])
     backup = await kept.ready(call.wait_s)
     if backup is None:

@@ -22,6 +22,7 @@ from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import Reply, json_reply, parse_count
+from raft_engine.management.routes.kv_replies import check_not_removed
 from raft_engine.types.ids import LogIndex, NodeId
 from raft_engine.types.outcomes import RefusalCode
 
@@ -61,10 +62,11 @@ async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
     "Return the SHA-256 of the current state. With `at`, use the state at that barrier instead.",
     query=("at", "resume", "wait"),
     replies={200: replies.DigestReply},
-    codes=("digest_not_available", "timed_out"),
+    codes=("digest_not_available", "recovering", "timed_out"),
 )
 async def digest(call: Call) -> Reply:
     context = call.context
+    check_not_removed(context.node)
     store = context.node.store
     deadline = asyncio.get_running_loop().time() + call.wait_s
     is_of_current_state = "at" not in call.query

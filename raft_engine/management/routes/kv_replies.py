@@ -106,7 +106,7 @@ def found_reply(found: tuple[bytes, int] | None, wanted: Preconditions | None) -
 
 
 def check_has_data(node: NodeControl, source: Raft | None = None) -> None:
-    """Refuse reads on a node that has no data yet, or is out of service.
+    """Refuse reads on a node that has no data yet, is out of service, or was removed.
 
     Even a stale read must not report that keys are missing. `source` is the engine that has supplied the data, if
     that engine may have stopped since.
@@ -123,6 +123,18 @@ def check_has_data(node: NodeControl, source: Raft | None = None) -> None:
         raise unreadable(Refusal(RefusalCode.RECOVERING, metrics.out_of_service, hint="ask another node"))
     if node.member.bootstrap_state is not BootstrapState.STARTED:
         raise unreadable(Refusal(RefusalCode.BLANK, "the node belongs to no cluster yet"))
+    check_not_removed(node)
+
+
+def check_not_removed(node: NodeControl) -> None:
+    """Refuse a request for data on a removed node, which no revocation of a credential reaches.
+
+    Raises:
+        ProblemError: The node knows of its removal. The code is one on which every client tries another node.
+    """
+    if node.is_removed:
+        hint = "ask a member; once this node is stopped, `raft-engine backup` on its machine saves its data"
+        raise unreadable(Refusal(RefusalCode.RECOVERING, f"node {node.node_id} was removed from the cluster", hint=hint))
 
 
 def condition_failed(result: ConditionFailed) -> ProblemError:

@@ -6,13 +6,14 @@ import base64
 import hashlib
 import importlib.resources
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 
 from raft_engine.common.installer import MODULES
+from raft_engine.common.installer.clients import decommissioned_in, with_decommissioned
 from raft_engine.common.installer.differences import version_order
 from raft_engine.common.installer.machine import Report, Request
 from raft_engine.common.settings.node_toml import parse_node_toml
@@ -111,8 +112,12 @@ def urls_of(inventory: Inventory) -> dict[int, str]:
     return dict(sorted(urls.items()))
 
 
-def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
-    """Return the files for a node. Its key, certificate and node.toml may be missing; its machine then keeps its own."""
+def files_of(folder: CertificateFolder, node: int, decommissioned: Collection[int] = ()) -> dict[str, str]:
+    """Return the files for a node. Its key, certificate and node.toml may be missing; its machine then keeps its own.
+
+    Args:
+        decommissioned: The nodes to note in the tokens file, besides those that it notes already.
+    """
     stem = f"node-{node}"
     paths = [folder.certificate("ca"), folder.tokens_file]
     if folder.has_key(stem):
@@ -124,7 +129,10 @@ def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
         files = {path.name: read_text(path) for path in paths}
     except OSError as error:
         raise CtlError("config", f"{error.filename} cannot be read: {error.strerror}") from error
-    files[folder.tokens_file.name] = without_notes(files[folder.tokens_file.name])
+    tokens = files[folder.tokens_file.name]
+    files[folder.tokens_file.name] = with_decommissioned(
+        without_notes(tokens), {*decommissioned_in(tokens), *decommissioned}
+    )
     if directory is not None:
         _check_settings(directory, files[SETTINGS_FILE], node)
     return files

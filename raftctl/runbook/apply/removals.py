@@ -4,7 +4,8 @@
 2. The step from `disabling` carries out the planned changes.
 3. `record` writes the outcome into the *notes*, which are comments in the tokens file of the certificate directory.
 
-The notes say which removed nodes are decommissioned, so later runs skip their machines. They also say where the *timers*
+The notes say which removed nodes are decommissioned, so later runs skip their machines, and the members refuse their
+certificates. They also say where the *timers*
 run, which are the systemd timers for backups and repairs. So the token of a timer can be revoked even if its machine is
 gone.
 
@@ -57,12 +58,14 @@ class Removals(msgspec.Struct, kw_only=True):
         changes: What disabling a machine changes there, as lines of the plan.
         failed: Why a machine is not disabled.
         serving: The removed nodes that still answer, whatever their machines report.
+        members: The members, if the leader has confirmed them. The machines forget that these were decommissioned.
     """
 
     urls: dict[int, str] = msgspec.field(default={})
     changes: dict[int, list[str]] = msgspec.field(default={})
     failed: dict[int, str] = msgspec.field(default={})
     serving: list[int] = msgspec.field(default=[])
+    members: list[int] = msgspec.field(default=[])
 
     @property
     def disabled(self) -> list[int]:
@@ -127,7 +130,9 @@ def examine(
 
     requests = {node: replace(_request(folder, observed, node), dry_run=True) for node in urls}
     reports, errors = deliver(urls, requests, limit_s=_EXAMINE_S) if urls else ({}, {})
-    return _planned(urls, serving, reports, errors), _lost_tokens(notes.timers, inventory.removed, reports.values())
+    removals = _planned(urls, serving, reports, errors)
+    removals.members = sorted(observed.membership.members)
+    return removals, _lost_tokens(notes.timers, inventory.removed, reports.values())
 
 
 def _planned(

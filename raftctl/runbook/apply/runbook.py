@@ -133,7 +133,8 @@ class Apply(Runbook):
         """Return a request that installs the node's files and the package."""
         return replace(
             self._base_request(node),
-            files=files_of(self._folder, node),
+            files=files_of(self._folder, node, self.state.removals.decommissioned),
+            members=self.state.removals.members,
             wheels=self._package.wheels,
             starts=node in self.state.starts,
             sender=sender_of(self._folder.path),
@@ -218,19 +219,19 @@ class Apply(Runbook):
         urls = self.state.urls
         settings_in_use = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
-        requests = {node: self._survey_request(node, observed) for node in urls}
         with session.deadline.paused():
-            reports, errors = deliver(urls, requests)
-            planned_removals, lost_tokens = removals.examine(
+            # The removed machines come first, because the members are told which of them are decommissioned.
+            self.state.removals, lost_tokens = removals.examine(
                 self._folder, inventory, observed, is_busy=other_run.is_of_other_runbook
             )
+            reports, errors = deliver(urls, {node: self._survey_request(node, observed) for node in urls})
         explain_errors(self._folder, inventory, observed, errors)
         # A machine may have all its files, while its running node does not use them yet, and so needs a restart.
         for node, report in reports.items():
             status = observed.status(node)
             if status is not None and node in settings_in_use and not report.problems:
                 add_unused(report, status.version, settings_in_use[node])
-        draft = msgspec.structs.replace(self.state, removals=planned_removals)
+        draft = msgspec.structs.replace(self.state)
         reserved = other_run.reserved_nodes if other_run.is_of_other_runbook else ()
         return Survey(self.params, self._folder, draft, reports, errors, lost_tokens, reserved)
 

@@ -206,7 +206,7 @@ def secure(
         then.setattr(certificates, "_now", lambda: datetime.now(UTC) - timedelta(days=authority_days_ago))
         folder.make_authority("demo")
         then.setattr(certificates, "_now", lambda: datetime.now(UTC) - timedelta(days=days_ago))
-        folder.issue([wanted_node(node, ["10.0.0.1"]) for node in (1, 2, 3)])
+        folder.issue([wanted_node(node, ["10.0.0.1"], 365) for node in (1, 2, 3)])
     for node, status in world.nodes.items():
         links = {str(other): True for other in world.nodes if other != node}
         (own,) = certificate_bodies(folder.certificate(f"node-{node}"))
@@ -510,7 +510,7 @@ def test_damaged_voters_are_rebuilt_from_an_intact_learner(cluster, raftctl):
 
 
 @pytest.mark.parametrize("are_services", [True, False])
-def test_a_removed_node_with_the_last_intact_data_is_neither_stopped_nor_emptied(cluster, raftctl, are_services):
+def test_a_removed_node_with_the_last_intact_data_is_saved_and_never_emptied(cluster, raftctl, are_services):
     removed(cluster)
     damage(cluster, 1, 2)
     if are_services:
@@ -518,9 +518,16 @@ def test_a_removed_node_with_the_last_intact_data_is_neither_stopped_nor_emptied
     findings = raftctl("doctor -o json", code=None).data["findings"]
     fixes = [one["fix"] for one in findings if one["node"] == 3 or one["rule"] == "alarms"]
     for advice in (*fixes, raftctl("rejoin-node 3 --dry-run -o json", code=5).error["hint"], raftctl("status").out):
-        assert "backup save FILE --node 3 --stale" in advice
+        assert "raft-engine backup " in advice
         assert not re.search("empty|stop it|cluster apply", advice)
     assert len(fixes) == 3
+
+
+def test_certificates_that_end_with_their_authority_are_not_renewed_before_it(cluster, raftctl):
+    secure(cluster, days_ago=300, authority_days_ago=3630)
+    findings = raftctl("doctor -o json", code=None).data["findings"]
+    [fix] = [one["fix"] for one in findings if one["rule"] == "certificates"]
+    assert "cert ca --renew" in fix
 
 
 # -- details ---------------------------------------------------------------------------------------

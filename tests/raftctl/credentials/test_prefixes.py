@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 
 def limits(tokens) -> list[Limit | None]:
-    return [one.limit for one in load_tokens(tokens) if one.name == "shop"]
+    return [one.limit for one in load_tokens(tokens).tokens if one.name == "shop"]
 
 
 @pytest.mark.parametrize("create", ["token create write shop", "cert client shop --role write"])

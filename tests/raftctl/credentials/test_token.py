@@ -30,7 +30,9 @@ def here(raftctl, tmp_path, monkeypatch):
 def test_nodes_know_the_token_by_the_printed_line(raftctl, here, role):
     (here / "tokens").write_text(raftctl(f"token {role} shop").out, "ascii")
     secret = (here / "shop.token").read_bytes().strip()
-    assert role == str(Security(frozenset(), load_tokens(here / "tokens")).token_of(hashlib.sha256(secret).digest()).role)
+    assert role == str(
+        Security(frozenset(), load_tokens(here / "tokens").tokens).token_of(hashlib.sha256(secret).digest()).role
+    )
     assert 43 == len(secret)  # 256 bits in base64
     assert secret.decode() not in (here / "tokens").read_text("ascii")
 
@@ -84,7 +86,7 @@ def test_a_new_token_joins_the_others(raftctl, tokens, line):
 def test_appending_the_output_does_not_repeat_the_line(tokens):
     with tokens.open("a") as file:
         subprocess.run([sys.executable, "-m", "raftctl", "token", "read", "shop"], stdout=file, check=True)
-    assert [token.name for token in load_tokens(tokens)] == ["ann", "shop"]
+    assert [token.name for token in load_tokens(tokens).tokens] == ["ann", "shop"]
 
 
 def test_an_invalid_file_is_not_changed(raftctl, here, tokens):
@@ -128,7 +130,7 @@ def test_revoking_removes_every_token_of_a_name(raftctl, tokens):
     second = raftctl("token create read shop --to second -o json").data["id"]
     raftctl("token revoke shop nobody", code=13)
     raftctl("token revoke shop --dry-run")
-    assert len(load_tokens(tokens)) == 3
+    assert len(load_tokens(tokens).tokens) == 3
     raftctl("token revoke shop")
     assert tokens.read_text() == f"{before}\n{NEW_BELOW}\n# revoked: {first}\n# revoked: {second}\n"
 
@@ -140,7 +142,7 @@ def test_a_token_is_rotated_under_its_name(raftctl, tokens):
     assert f"raftctl token revoke {old}" in raftctl("", *second[1:]).err
     new = [one["id"] for one in raftctl("token list -o json").data["items"] if one["name"] == "shop" and one["id"] != old]
     raftctl(f"token revoke {old}")
-    assert [one.digest.hex()[:8] for one in load_tokens(tokens) if one.name == "shop"] == new != []
+    assert [one.digest.hex()[:8] for one in load_tokens(tokens).tokens if one.name == "shop"] == new != []
 
 
 def test_two_tokens_of_one_name_are_two_rows_at_the_nodes_too(cluster, raftctl, here):
