@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-wheel test-lowest test-newest test-python quick acceptance rehearsal kubernetes compose pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-operator failure-points self-healing coordination-campaign crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
+.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-wheel test-lowest test-newest test-python quick acceptance rehearsal kubernetes compose pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-images simulate-operator failure-points self-healing coordination-campaign crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -52,7 +52,7 @@ TEST_PLAIN = $(TEST) --ignore tests/acceptance
 # In the copy, so that nothing of the plain source can be imported by mistake.
 PYTHON_COMPILED = env --chdir=.compiled PYTHONPATH=$(CURDIR)/.compiled $(CURDIR)/$(BIN)/python
 TEST_COMPILED = $(PYTHON_COMPILED) $(PYTEST) -p no:cacheprovider
-# BUILD=compiled runs acceptance, simulate, simulate-slice and simulate-rejoins on the compiled
+# BUILD=compiled runs acceptance, simulate and the slices of the simulator on the compiled
 # build, in its copy of this clone.
 BUILD := plain
 PYTHON_OF_BUILD = $(if $(filter compiled,$(BUILD)),$(PYTHON_COMPILED),$(BIN)/python)
@@ -192,6 +192,9 @@ simulate-slice: $(TOOLS) $(NEEDED_BY_BUILD) ## SEEDS=300 clusters, every kind an
 
 simulate-rejoins: $(TOOLS) $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back under all other faults, until REJOINS=50 of them are whole again
 	@$(PYTHON_OF_BUILD) -m tests.simulation.simulate --rejoins $(REJOINS) --seconds 40 --jobs 2
+
+simulate-images: $(TOOLS) $(NEEDED_BY_BUILD) ## Images of disks put back under all other faults: each is noticed, and nothing else is taken for one
+	@$(PYTHON_OF_BUILD) -m tests.simulation.simulate --seeds 1..100 --seconds 30 --jobs 2 --profile images
 
 simulate-operator: $(TOOLS) ## The real raftctl on simulated clusters under faults: COMMANDS=10000 commands on new seeds, or from FIRST=1 on; JOBS=2
 	@$(BIN)/python -m tests.operator --commands $(COMMANDS) --first $(FIRST) --jobs $(JOBS)

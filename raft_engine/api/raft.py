@@ -43,7 +43,7 @@ from raft_engine.transport.interface import Transport
 from raft_engine.types.damage import Fitness
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex, NodeId, PeerId, Ticket
-from raft_engine.types.log_id import LogId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import NodeAddress, StoredMembership
 from raft_engine.types.metrics import RuntimeFlags
 from raft_engine.types.outcomes import (
@@ -106,6 +106,7 @@ class Raft(Writes, EngineView):
         make_engine: MakeEngine = Engine,
         excluded: str = "",
         names: Callable[[], ClusterNames] = ClusterNames,
+        known_committed: LogId = BEFORE_LOG,
     ) -> Raft:
         """Start an engine on the given stores and transport.
 
@@ -124,6 +125,8 @@ class Raft(Writes, EngineView):
             make_engine: A factory for the consensus core, for tests.
             excluded: If not empty, the reason why this node must not participate in the cluster.
             names: A function that returns the cluster's name and id, which backups record.
+            known_committed: An entry that an earlier run knew to be committed. The engine stops rather
+                than let a leader overwrite it.
 
         Returns:
             The running engine. There may be no leader yet; see `Wait.leader`.
@@ -133,7 +136,9 @@ class Raft(Writes, EngineView):
             TransportError: The transport cannot listen on its address.
         """
         stored = restore_node(log, snapshots, state_machine)
-        restored = msgspec.structs.replace(stored, excluded=excluded, first_read_id=secrets.randbelow(READ_IDS))
+        restored = msgspec.structs.replace(
+            stored, excluded=excluded, known_committed=known_committed, first_read_id=secrets.randbelow(READ_IDS)
+        )
         has_ended = asyncio.Event()
         loop = EngineLoop(
             make_engine(config, me, restored, random or chance.Random().random),  # noqa: S311 (spreads timeouts, guards nothing)

@@ -20,8 +20,10 @@ claim, it durably records that the copy has superseded the original directory. T
 the answers to the claim, not the answers from earlier rounds. Learners are notified too, because
 they may become voters.
 
-There are two special cases:
+There are three special cases:
 
+- A node that a peer has found to run on an image of its disk need not wait for all voters if the leader
+  permits its revert.
 - A node that was the only voter waits three seconds for other members to connect. If none does, it
   continues alone.
 - If some voter can never answer again, an operator decides with
@@ -111,6 +113,7 @@ def judge(
     answers: Mapping[PeerId, Recollection],
     *,
     was_running: bool,
+    is_image: bool = False,
 ) -> Verdict:
     """Return what to do after one round of questions.
 
@@ -119,13 +122,21 @@ def judge(
         lineage: The boots of this directory.
         was_running: Whether the copy may have been taken from a running node. If not, the node had
             been shut down cleanly.
+        is_image: Whether the directory counts as a copy only because it lacks entries that it had synced.
     """
     was_moved = not was_running
     if outdated := _why_outdated(me, own_configs, lineage, answers, was_moved=was_moved):
         return Verdict(outdated=outdated)
-    if waits_for := _what_is_missing(me, own_configs, lineage, answers, was_moved=was_moved):
+    waits_for = _what_is_missing(me, own_configs, lineage, answers, was_moved=was_moved)
+    if waits_for and not (is_image and _is_revert_permitted(hard_state, answers)):
         return Verdict(waits_for=waits_for)
     return Verdict(hard_state=_confirmed_hard_state(me, hard_state, last, answers))
+
+
+def _is_revert_permitted(mine: HardState, answers: Mapping[PeerId, Recollection]) -> bool:
+    """Return whether the leader of the latest known term permits this node's revert."""
+    term = max([mine.vote.term, *(answer.vote.term for answer in answers.values())])
+    return any(answer.permits_revert and answer.vote.term == term for answer in answers.values())
 
 
 def _why_outdated(

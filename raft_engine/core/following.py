@@ -13,6 +13,8 @@ Rules:
    otherwise the entries after that entry are kept.
 5. A node that lacks an entry which it had acknowledged is recovering up to that entry. The node
    stores this fact durably before it answers.
+6. A leader that contradicts a committed entry was elected by nodes that had lost data. This node may have the
+   only copy of that entry, so it stops before it changes anything.
 Source: Raft paper 5.3, 7; openraft `engine/handler/following_handler/`.
 """
 
@@ -38,9 +40,10 @@ from raft_engine.core.restored_memory import check_own_entries
 from raft_engine.core.state import EntriesFlushed, InstallWhenFlushed, PurgeFlushed, RaftState, SendWhenFlushed
 from raft_engine.core.unknown_outcomes import answer_covered_writes, answer_writes_after
 from raft_engine.core.voting import adopt_leader
+from raft_engine.errors import Fatal
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import LogIndex, Millis, PeerId
-from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.log_id import BEFORE_LOG, LogId, entry_text
 from raft_engine.types.messages import AppendRequest, AppendResponse, SnapshotChunk, SnapshotChunkResponse
 from raft_engine.types.snapshot import SnapshotMeta
 from raft_engine.types.vote import Vote
@@ -65,6 +68,7 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
     # Purged entries are committed, so they agree with the log of every leader.
     if prev.index >= state.log.purged.index and not state.log.has(prev):
         check_own_entries(state, sender, prev)  # stops this node if it wrote `prev` as leader and has forgotten it
+        _keep_committed(state, sender, prev)
         conflict = _conflict_response(state, request)
         if request.check:
             # The leader says that this node has acknowledged `prev` (rule 5).
@@ -154,6 +158,7 @@ def _append_new_entries(state: RaftState, sender: PeerId, request: AppendRequest
         check_own_entries(state, sender, new[0].log_id)  # stops this node if it wrote the entry and has forgotten it
     keep_upto = new[0].index - 1
     if keep_upto < state.log.last.index:
+        _keep_committed(state, sender, new[0].log_id)
         _truncate(state, keep_upto, out)
     state.log.append(new)
     out.push(AppendEntries(state.next_io(), new))
@@ -165,13 +170,33 @@ def _append_new_entries(state: RaftState, sender: PeerId, request: AppendRequest
 def _new_entries(state: RaftState, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
     """Return the first entry that the log does not hold, and all entries after it."""
     for position, entry in enumerate(entries):
-        if entry.index > state.log.purged.index and not state.log.has(entry.log_id):
+        if entry.index >= state.log.purged.index and not state.log.has(entry.log_id):
             return entries[position:]
     return ()
 
 
+def _keep_committed(state: RaftState, leader: PeerId, theirs: LogId) -> None:
+    """Stop if the leader's log shows that it lacks an entry which this node knows to be committed (rule 6).
+
+    Args:
+        theirs: An entry in the leader's log.
+
+    Raises:
+        Fatal: The leader lacks such an entry.
+    """
+    committed = state.log.get(max(state.committed, state.committed_before_start))
+    if committed is None or theirs.index < state.log.purged.index or state.log.has(theirs):
+        return
+    if theirs.index <= committed.index:
+        raise Fatal(
+            f"the leader, node {leader.node_id}, lacks committed writes that this node holds, up to {entry_text(committed)}: "
+            "other nodes have returned with older data, and this node may have the only copy. Its data is unchanged. "
+            "Before you rebuild this node, stop it, and save its keys with `raft-engine backup DIR FILE`, "
+            "or an application's entries with `raft-engine inspect DIR --export FILE` (docs/disaster.md, Two clusters)"
+        )
+
+
 def _truncate(state: RaftState, after: int, out: Outbox) -> None:
-    assert after >= state.committed, f"a leader contradicts committed entry {state.log.at(after + 1)}"
     out.report("log_truncated", f"entries {after + 1}..{state.log.last.index} conflict with the leader's")
     state.log.truncate(after)
     state.flushed = min(state.flushed, after)
@@ -215,6 +240,7 @@ def on_snapshot_chunk(state: RaftState, sender: PeerId, chunk: SnapshotChunk, no
         # (openraft issue 1892).
         out.report("snapshot_refused", f"{chunk.meta.last_log_id} is later than term {chunk.vote.term}", warning=True)
         return
+    _keep_committed(state, sender, chunk.meta.last_log_id)
     if _is_needless(state, chunk.meta):
         _answer_chunk(state, sender, chunk.session, chunk.round, chunk.meta, chunk.meta.size_bytes, installed=True)
         return

@@ -56,6 +56,8 @@ class Restored(msgspec.Struct, frozen=True):
     """Where the read ids of this start begin. It must lie far from the ids of earlier starts, because a leader
     may still answer their requests. It does not come from the core's `random`, which may repeat itself.
     """
+    known_committed: LogId = BEFORE_LOG
+    """An entry that an earlier run knew to be committed. It may be later than `applied`."""
 
 
 READ_IDS: Final = 1 << 40
@@ -195,6 +197,8 @@ class RaftState:
     """The entry that this node must hold again after a loss of data, or None (`participation`)."""
     flags: RuntimeFlags = field(default_factory=RuntimeFlags)
     shut_down: bool = False
+    committed_before_start: int = 0
+    """The log up to this index was committed before this start, although `committed` may still be lower."""
 
     # -- damage and stalls -------------------------------------------------------------------------
 
@@ -520,6 +524,8 @@ def restore(config: Config, me: PeerId, restored: Restored, random: Callable[[],
         snapshot_attempt_index=restored.snapshot.last_log_id.index,
     )
     state.update_fitness()
+    if state.log.has(restored.known_committed):
+        state.committed_before_start = restored.known_committed.index
     if restored.excluded:
         state.excluded[me] = restored.excluded
     state.snapshot_attempt_log_bytes = state.log.sizes.total_at(state.snapshot_attempt_index)

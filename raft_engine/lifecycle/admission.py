@@ -20,8 +20,11 @@ from raft_engine.types.metrics import RaftMetrics
 
 def admits(metrics: RaftMetrics, config: Config, asker: PeerId) -> bool:
     """Return whether the node with these metrics has added `asker`, or holds the permission to add it."""
-    if metrics.membership.membership.is_member(asker):
-        return True
+    return metrics.membership.membership.is_member(asker) or permits_revert(metrics, config, asker)
+
+
+def permits_revert(metrics: RaftMetrics, config: Config, asker: PeerId) -> bool:
+    """Return whether the node with these metrics leads, and lets `asker` return with less than it acknowledged."""
     target = (metrics.replication or {}).get(asker.node_id)
     return target is not None and (target.revert_armed_ms is not None or config.allow_log_reversion)
 

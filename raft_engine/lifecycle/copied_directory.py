@@ -17,6 +17,8 @@ So the node detects that its directory is a copy (`storage/identity`), and its p
     a peer knows a later run  the node is fenced permanently, and only a new incarnation can rejoin
     the cluster was replaced  the node is fenced in the same way
 
+An image of a disk looks like the original. The node learns that it is a copy from a peer's hello (`notice_image`).
+
 A voter's answer is a `Recollection`. The answers of one round give a `Verdict`, which has one of three fields:
 
     `outdated`     why the node must be fenced
@@ -30,15 +32,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.settings.deployment import here
 from raft_engine.common.system.tasks import wait_set
 from raft_engine.common.system.threads import finish_in_thread
+from raft_engine.config import Config
 from raft_engine.core.copy_confirmation import Known, Verdict, judge, others_to_tell, voters_to_ask
 from raft_engine.errors import RaftError
+from raft_engine.lifecycle.admission import permits_revert
 from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.identity import Copied
@@ -49,8 +53,10 @@ from raft_engine.types.bootstrap import BootstrapQuery, Recollection
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Boot, NodeId, PeerId
+from raft_engine.types.log_id import BEFORE_LOG, LogId, entry_text
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.metrics import Alarm, RaftMetrics
+from raft_engine.types.synced import Synced
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -93,6 +99,11 @@ class CopiedDirectory:
         return PeerId(identity.node_id, identity.incarnation)
 
     @property
+    def known_committed(self) -> LogId:
+        """The latest entry that this node has recorded as committed, also before a restart."""
+        return next((report.entry for report in self._boots.synced if report.peer == self.me), BEFORE_LOG)
+
+    @property
     def excluded(self) -> str:
         """Why the node is excluded, or an empty string if the node participates."""
         identity = self._data_dir.identity
@@ -103,6 +114,8 @@ class CopiedDirectory:
             return f"it runs on an older copy of its data directory ({identity.fenced})"
         if identity.copied is Copied.NO:
             return ""
+        if identity.lacks:
+            return f"its disk was restored from an older image ({identity.lacks})"
         return "its data directory was copied" + (" from a running node" if identity.copied is Copied.RUNNING else "")
 
     def alarms(self) -> list[Alarm]:
@@ -138,9 +151,36 @@ class CopiedDirectory:
         self._contacted_by.add(peer)
         self._contacted.set()
 
-    def recollect(self, asker: PeerId, metrics: RaftMetrics) -> Recollection:
+    def notice_image(self, witness: PeerId, reports: Iterable[Synced], metrics: RaftMetrics) -> bool:
+        """Mark the directory as an unconfirmed copy if it lacks what this node once reported. Return whether it did.
+
+        Regaining the reported entry would not be enough, because the node may have acknowledged later ones.
+
+        A report of the present boot is left out. Only a restored memory contradicts that, and a leader may then have
+        written other entries under the same ids, so it must be fenced (`core/restored_memory`).
+
+        Raises:
+            StorageFailed: The disk failed.
+        """
+        if self.excluded or metrics.recovery is not None:
+            return False
+        for report in reports:
+            is_of_earlier_boot = report.peer == self.me and report.boot != self._boots.mine[0]
+            is_binding = is_of_earlier_boot and report.boot.number > self._data_dir.identity.accepted_at_boot
+            if is_binding and metrics.last_log < report.entry:
+                self._waits_for = ""
+                self._data_dir.mark_as_image(
+                    f"node {witness.node_id} knows that it had synced {entry_text(report.entry)}, "
+                    f"but its log ends with {entry_text(metrics.last_log)}"
+                )
+                return True
+        return False
+
+    def recollect(self, asker: PeerId, metrics: RaftMetrics, config: Config) -> Recollection:
         """Return what this node knows about the cluster, for a voter that runs on a copied directory."""
         identity = self._data_dir.identity
+        self._boots.note_own_progress(metrics)
+        members = metrics.membership.membership
         # A recovering node may have acknowledged entries up to `recovery.until`, although its log lacks them.
         return Recollection(
             vote=metrics.vote,
@@ -150,6 +190,8 @@ class CopiedDirectory:
             known=self._boots.known.get(asker),
             copied="fenced" if identity.fenced else str(identity.copied),
             took_part=self._boots.took_part.get(asker),
+            synced=tuple(report for report in self._boots.synced if members.is_member(report.peer)),
+            permits_revert=permits_revert(metrics, config, asker),
         )
 
     async def fence(self, raft: Raft, why: str, superseded_by: str = "") -> None:
@@ -297,9 +339,15 @@ class CopiedDirectory:
         """Return the result of a round of questions. `metrics` are this node's, from when the round began."""
         identity = self._data_dir.identity
         stored = HardState(metrics.vote, metrics.recovery)
-        was_running = identity.copied is Copied.RUNNING
         return judge(
-            self.me, stored, metrics.last_log, self.configurations(metrics), identity.boots, answers, was_running=was_running
+            self.me,
+            stored,
+            metrics.last_log,
+            self.configurations(metrics),
+            identity.boots,
+            answers,
+            was_running=identity.copied is Copied.RUNNING,
+            is_image=bool(identity.lacks),
         )
 
     async def _ask_one(self, peer: PeerId, stored: str, claimed_boot: Boot | None) -> Recollection | None:

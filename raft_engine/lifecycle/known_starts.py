@@ -48,9 +48,10 @@ class KnownStarts:
         self.boots = Boots(
             mine=lambda: data_dir.identity.boots,
             known={item.peer: item.boot for item in known},
-            changed=self._start_saving,
+            changed=self.save,
             addresses={item.peer: item.address for item in known if item.address},
             took_part={item.peer: item.took_part for item in known if item.took_part is not None},
+            synced=data_dir.identity.synced,
         )
 
     async def let_take_part(self, peer: PeerId, start: Boot) -> bool:
@@ -62,7 +63,7 @@ class KnownStarts:
             Whether nothing remains to be stored, so that the peer may be answered.
         """
         self.boots.takes_part(peer, start)
-        await asyncio.wait([self._start_saving()])
+        await asyncio.wait([self.save()])
         if self.boots.known.get(peer) != start:
             return True  # `takes_part` records nothing for a start other than the known one
         return self._is_refusal_of_original_stored(peer, start)
@@ -75,18 +76,21 @@ class KnownStarts:
                 return start_of_original is None
         return False
 
-    def _start_saving(self) -> asyncio.Task[None]:
+    def save(self) -> asyncio.Task[None]:
         """Start the writing task unless it runs, and return it."""
         if self._saving is None or self._saving.done():
             self._saving = self._run(self._save())
         return self._saving
 
     async def _save(self) -> None:
-        """Store the known starts, and repeat that until no new starts have arrived during the write."""
+        """Store the known starts with the reports of progress, and repeat that until no new starts have arrived during the write."""
         stored: _Record | None = None
         while (record := self._copy_record()) != stored:
             try:
-                await in_thread(self._data_dir.keep_known_boots, record.known, record.addresses, record.took_part)
+                await in_thread(self._data_dir.check_in_place)  # another directory must not get this node's identity
+                await in_thread(
+                    self._data_dir.keep_known_boots, record.known, record.addresses, record.took_part, self.boots.synced
+                )
             except RaftError as error:
                 logger.warning("the record of the peers' restarts could not be saved: %s", error)
                 return

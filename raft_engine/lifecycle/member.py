@@ -161,6 +161,7 @@ class Member:
             restart_engine=self._replace_blank_engine,
         )
         self._fencing = Fencing(self.data_dir, self._tasks, self.forming.ask, self.addresses, lambda: self.raft)
+        self._fencing.boots.allows_reversion = lambda: self.config.allow_log_reversion
         self._older_members = OlderMembers(self._tasks, lambda: self.raft, self.ask_status)
         self._joined = JoinedCluster(self.data_dir, self._lock, on_joined=self._fencing.replaced.store)
 
@@ -490,6 +491,7 @@ class Member:
                 state_machine=await self._open_state_machine(),
                 transport=transport,
                 excluded=self._fencing.copy.excluded,
+                known_committed=self._fencing.copy.known_committed,
                 names=lambda: ClusterNames(self.identity.cluster, self.identity.cluster_id),
             )
         except BaseException:
@@ -548,6 +550,7 @@ class Member:
         beside.start(self._watch_directory(raft))
         beside.start(replace_lost_snapshots(raft, self.data_dir, self.data_dir.snapshots))
         beside.start(note_contacts(raft, self.data_dir, self.forming.ask, self.addresses))
+        beside.start(self._fencing.exchange_reports(raft))
         if self.addresses.moved:
             beside.start(self._commit_moved_addresses(raft))
         if not self.identity.cluster_id:
@@ -706,7 +709,7 @@ class Member:
         """Answer a bootstrap request. A query that names its asker also gets what this node knows of the asker."""
         reply = self.forming.answer(request)
         if isinstance(request, BootstrapQuery) and request.asker is not None:
-            return await self._fencing.recollect(reply, request.asker, request.claims)
+            return await self._fencing.recollect(reply, request.asker, request)
         return msgspec.structs.replace(reply, machine_kind=self.kind.announced)
 
     def _on_hello(self, peer: PeerId, hello: PeerHello) -> None:

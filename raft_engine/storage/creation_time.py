@@ -2,7 +2,7 @@
 
 A copied file has a new creation time, whatever tool copied it and whatever times that tool sets.
 Renaming, remounting, changing owner or mode, a power failure and a new kernel keep the creation
-time. An image of the whole disk keeps the creation time too, so such a copy cannot be detected.
+time. An image of the whole disk keeps the creation time too, so only peers can detect such a copy.
 Python does not report this time on Linux, so statx(2) is called directly.
 """
 

@@ -31,6 +31,7 @@ from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Boot, Incarnation, NodeId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership
 from raft_engine.types.replaced import KnownBoot, Replaced
+from raft_engine.types.synced import Synced
 
 FILE_NAME: Final = "identity.json"
 LOCK_NAME: Final = "lock"
@@ -48,7 +49,7 @@ class Copied(enum.StrEnum):
     MOVED = "moved"
     """Copied after a clean shutdown."""
     RUNNING = "running"
-    """Copied while the node ran, or after it was killed."""
+    """Copied while the node ran, or after it was killed. An image of a disk counts as such a copy."""
 
 
 class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"}):
@@ -93,6 +94,12 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     """The id of the cluster that replaced this node's cluster."""
     replaces: Replaced = ()
     """The clusters that this node's cluster has replaced. `types/replaced.py` describes the items."""
+    synced: tuple[Synced, ...] = ()
+    """How far this node and its peers had come. It is stored only every few seconds."""
+    lacks: str = ""
+    """What a peer has found missing from this directory, if that is why `copied` is set."""
+    accepted_at_boot: int = 0
+    """The `boot_count` at the last `accept-copy`. What this node had synced until then is no longer held against it."""
 
     @property
     def has_promised(self) -> bool:

@@ -50,6 +50,7 @@ from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest
 from raft_engine.types.ids import Incarnation, Lineage, NodeId, PeerId
 from raft_engine.types.replaced import Replaced
+from raft_engine.types.synced import Synced
 from raft_engine.types.unreadable import UNREADABLE
 
 HELLO_BYTES_MAX: Final = 64 * 1024
@@ -68,6 +69,7 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
             boot.
         machine_kind: `store` or `application`, or "" if the dialer does not say what it runs.
         release: The version of raft_engine that the dialer runs, or "" for 0.9.0 and earlier. `version` is that of the wire.
+        synced: How far the wanted node had come, as far as the dialer knows (`rollback_detection`).
     """
 
     version: int
@@ -82,6 +84,7 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
     is_unconfirmed: bool = False
     machine_kind: str = ""
     release: str = ""
+    synced: tuple[Synced, ...] = ()
 
 
 class BootstrapHello(msgspec.Struct, frozen=True, tag="bootstrap"):
@@ -289,6 +292,7 @@ class Identity:
             is_unconfirmed=own.is_unconfirmed,
             machine_kind=own.machine_kind,
             release=own.release,
+            synced=self.boots.held_against(wanted.node_id),
         )
 
     def welcome(self) -> Welcome:

@@ -255,6 +255,8 @@ class Listener:
             reply = self.succession.refusal(peer, hello, me) or Refused(f"{me} refuses {peer}: {why}")
             self._reply_and_end(connection, reply)
             return
+        if hello.synced:  # this may exclude this node, which the welcome then says
+            self.identity.boots.on_reminded(peer, hello.synced)
         if PeerId(hello.wanted_node_id, hello.wanted_incarnation) != me:
             # The dialer wants another node or incarnation. The welcome tells it which one is here.
             self._reply_and_end(connection, self.identity.welcome())
@@ -298,7 +300,9 @@ class Listener:
         boots = self.identity.boots
         is_verified = boots.learn_if_at_its_address(peer, hello.boots, answering, welcome.boots, welcome.is_unconfirmed)
         if is_verified:
-            self._admit_unless_stale(connection, hello, peer)
+            # The peer may have found out only now, from this node's hello, that it runs on an image.
+            is_unconfirmed = hello.is_unconfirmed or welcome.is_unconfirmed
+            self._admit_unless_stale(connection, msgspec.structs.replace(hello, is_unconfirmed=is_unconfirmed), peer)
         else:
             self._refuse_displaced(connection, peer, address)
 

@@ -26,16 +26,21 @@ other names, so every node that knows a later boot refuses the copy.
   (`core/copy_confirmation`). Until then the original directory still has everything and may be put
   back, so the copy's boot does not outdate the original. Before the voters confirm the copy,
   they durably record that the original is outdated.
+- An image of a disk that was taken during the last boot has every boot, but a shorter log. So a node also keeps
+  how far each peer had come (`Synced`), and its hello reminds the peer of that. A peer that has less counts itself
+  as an unconfirmed copy before it answers (`lifecycle/copied_directory`).
 
 Source: docs/internals/design.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from raft_engine.types.ids import NEVER_STARTED, Boot, Lineage, PeerId, why_not_descended
+from raft_engine.types.ids import NEVER_STARTED, Boot, Lineage, NodeId, PeerId, why_not_descended
+from raft_engine.types.metrics import RaftMetrics
+from raft_engine.types.synced import Synced
 
 INCARNATIONS_KEPT: Final = 8
 """The most incarnations of one node whose boots are kept. The one recorded longest ago is forgotten first."""
@@ -61,6 +66,7 @@ class Boots:
         addresses: Where the members were last reached.
         took_part: For each peer whose known boot is on an unconfirmed copy, the last boot that
             participated.
+        synced: The stored reports of how far this node and its peers had come.
     """
 
     def __init__(
@@ -70,6 +76,7 @@ class Boots:
         changed: Callable[[], object] = lambda: None,
         addresses: Mapping[PeerId, str] | None = None,
         took_part: Mapping[PeerId, Boot] | None = None,
+        synced: Iterable[Synced] = (),
     ) -> None:
         self._mine = mine
         self._changed = changed
@@ -88,6 +95,10 @@ class Boots:
         """Returns whether this boot runs on a copied directory and has not participated."""
         self.on_refused: Callable[[PeerId, str], None] = lambda _peer, _why: None
         """Called each time a peer refuses this node as an older copy."""
+        self.on_reminded: Callable[[PeerId, tuple[Synced, ...]], None] = lambda _peer, _synced: None
+        """Called with what a peer's hello says of this node's earlier progress, before the hello is answered."""
+        self.allows_reversion: Callable[[], bool] = lambda: False
+        """Returns whether this node lets every peer return with less than it had."""
         self.on_learned: Callable[[PeerId, Boot], None] = lambda _peer, _boot: None
         """Called when another boot of a peer replaces the known boot. Messages of the older boot no
         longer count.
@@ -102,6 +113,7 @@ class Boots:
         """
         self.addresses: dict[PeerId, str] = dict(addresses or {})
         """Where to verify a boot while the log names no members, as after a wipe."""
+        self._synced: dict[PeerId, Synced] = {report.peer: report for report in synced}
 
     @property
     def mine(self) -> Lineage:
@@ -115,6 +127,42 @@ class Boots:
     def took_part(self) -> dict[PeerId, Boot]:
         """For each peer on an unconfirmed copy, the boot before the copy: the last one that took part."""
         return dict(self._took_part)
+
+    @property
+    def synced(self) -> tuple[Synced, ...]:
+        """The report with the latest entry of each node, including this one."""
+        return tuple(self._synced[peer] for peer in sorted(self._synced))
+
+    def synced_by(self, node_id: NodeId) -> tuple[Synced, ...]:
+        """Return the reports of a node's incarnations."""
+        return tuple(report for report in self._synced.values() if report.peer.node_id == node_id)
+
+    def held_against(self, node_id: NodeId) -> tuple[Synced, ...]:
+        """Return the reports of which a hello reminds a node."""
+        return () if self.allows_reversion() else self.synced_by(node_id)
+
+    def note_own_progress(self, metrics: RaftMetrics) -> bool:
+        """Record how far this node has come, and return whether that is news.
+
+        An applied entry is committed and durable. A recovering node reports nothing, because its wipe may be undone.
+        """
+        has_peers = len(metrics.membership.membership.nodes) > 1
+        if not has_peers or metrics.recovery is not None or self.is_muted() or not self.mine:
+            return False
+        return self._keep_if_later(Synced(metrics.me, self.mine[0], metrics.applied))
+
+    def note_synced(self, reports: Iterable[Synced]) -> None:
+        """Record the reports that come from known boots of peers. They are stored later, so that they cost no sync."""
+        for report in reports:
+            if self._known.get(report.peer) == report.boot:
+                self._keep_if_later(report)
+
+    def _keep_if_later(self, report: Synced) -> bool:
+        kept = self._synced.get(report.peer)
+        if kept is not None and kept.entry >= report.entry:
+            return False
+        self._synced[report.peer] = report
+        return True
 
     def members_are_at(self, addresses: Mapping[PeerId, str]) -> None:
         """Record the addresses that the configuration names."""
@@ -223,4 +271,5 @@ class Boots:
         for forgotten in incarnations[: max(0, len(incarnations) - INCARNATIONS_KEPT)]:
             del self._known[forgotten]
             self._took_part.pop(forgotten, None)
+            self._synced.pop(forgotten, None)
         self._changed()

@@ -15,6 +15,7 @@ import msgspec
 from raft_engine.types.ids import Boot, Incarnation, NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, StoredMembership
+from raft_engine.types.synced import Synced
 from raft_engine.types.vote import Vote
 
 
@@ -33,11 +34,13 @@ class BootstrapQuery(msgspec.Struct, frozen=True, tag="query"):
         asker: A node that wants the answering node's `Recollection`.
         claims: The boot with which the asker, on a copied data directory, is about to participate.
             Before the node answers, it durably records that it refuses the original directory.
+        synced: How far the asker has come.
     """
 
     cluster: str
     asker: PeerId | None = None
     claims: Boot | None = None
+    synced: tuple[Synced, ...] = ()
 
 
 class BootstrapPrepare(msgspec.Struct, frozen=True, tag="prepare"):
@@ -79,6 +82,8 @@ class Recollection(msgspec.Struct, frozen=True):
         known: The asker's newest boot that this node knows.
         took_part: The asker's last boot that participated, if `known` has not.
         copied: Why this node may itself have lost data, such as `moved` or `fenced`, or "" if it has not.
+        synced: How far this node and the other members have come, as far as this node knows.
+        permits_revert: Whether this node leads, and lets the asker return with less than it acknowledged.
     """
 
     vote: Vote
@@ -88,6 +93,8 @@ class Recollection(msgspec.Struct, frozen=True):
     known: Boot | None = None
     copied: str = ""
     took_part: Boot | None = None
+    synced: tuple[Synced, ...] = ()
+    permits_revert: bool = False
 
 
 class BootstrapReply(msgspec.Struct, frozen=True):

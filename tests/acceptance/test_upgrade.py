@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from raft_engine import __version__
+from raft_engine.storage.files import Files
+from raft_engine.storage.identity import load_identity
 from tests.acceptance.cluster import ROOT, Load, missing
 from tests.acceptance.contents import assert_equal_contents
 from tests.acceptance.releases import LAST_RELEASE, OLDER_RELEASES, RELEASED, old_raftctl, source_of
@@ -83,6 +85,8 @@ def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_cluster, 
             cluster.raftctl("snapshot", "--all")
             for node in [*cluster.followers(), cluster.leader()]:
                 node.terminate()
+                # So the last release opens directories with the reports that it does not know.
+                assert source == ROOT or load_identity(node.data, Files()).synced
                 load.more(25)
                 node.source = source
                 node.start()
@@ -96,6 +100,7 @@ def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_cluster, 
     assert [missing(load, node) for node in cluster] == [[], [], []]
     assert_equal_contents(list(cluster))
     cluster.raftctl("health", "--wait")
+    assert [node.node_id for node in cluster if "older image" in node.log.read_text("utf-8")] == []
 
 
 def assert_named_and_refused(cluster, version):

@@ -18,6 +18,7 @@ from raft_engine.core.commands import (
     TruncateLog,
 )
 from raft_engine.core.events import MessageReceived, SnapshotChunkStored, SnapshotInstalled
+from raft_engine.errors import Fatal
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import IoId
 from raft_engine.types.log_id import BEFORE_LOG
@@ -81,7 +82,7 @@ def test_a_heartbeat_drops_nothing():
 
 def test_nothing_committed_is_ever_dropped():
     node = follower(1, 1, applied=at(1, 3))
-    with pytest.raises(AssertionError, match="committed entry"):
+    with pytest.raises(Fatal, match="lacks committed writes"):
         node.hear(2, append(leads(3), at(0, 1), entry(3, 2)))
 
 

@@ -19,8 +19,8 @@ from tests.service.services import Services
 class Trio(Services):
     """Three services without management endpoints, whose directories a test copies and exchanges."""
 
-    def __init__(self, path: Path) -> None:
-        super().__init__(path)
+    def __init__(self, path: Path, count: int = 3) -> None:
+        super().__init__(path, count)
         self.members = {number: member.raft for number, member in self.members.items()}
         self.machines: dict[int, Words] = {}
 

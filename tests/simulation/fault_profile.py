@@ -29,6 +29,8 @@ Some faults and settings need a `--profile`:
 - `stalls` enables the faults under "Stalls".
 - `slow` enables the faults under "Slowness".
 - `restarts` lets a leader restart and lead again while a follower installs its snapshot.
+- `images` adds images of disks to the profiles `any`, `rejoins`, `copies` and `points`. The nodes must notice each image,
+  and must take nothing else for one.
 - `mixed` uses `rejoins`, `copies`, `stalls`, `slow` and `restarts` for one seed in ten each, and `points` for two.
 """
 
@@ -358,6 +360,12 @@ def restarts_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     return FaultProfile(profile.nodes, 0, faults, config)
 
 
+def images_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return one of the other fault profiles, in which machines also get back images of their disks."""
+    base = (profile_of, rejoin_profile_of, copies_profile_of, points_profile_of)[seed % 4](seed, nodes)
+    return replace(base, faults=replace(base.faults, images_per_s=1.0))
+
+
 def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """Return an ordinary fault profile or, for some seeds, a profile with many rejoins, stalls, slowness,
     copies, checkpoints or restarts of the leader, which are rare or absent otherwise.
@@ -382,6 +390,7 @@ FAULT_PROFILES = {
     "stalls": stalls_profile_of,
     "slow": slow_profile_of,
     "restarts": restarts_profile_of,
+    "images": images_profile_of,
     "mixed": mixed_profile_of,
 }
 """The values of `--profile`."""

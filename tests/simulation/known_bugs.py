@@ -211,7 +211,7 @@ REPLICATION = (
         "stale_append_truncates",
         "seeds 10",
         "core.following",
-        "if entry.index > state.log.purged.index and not state.log.has(entry.log_id):",
+        "if entry.index >= state.log.purged.index and not state.log.has(entry.log_id):",
         "if entry.index > state.log.purged.index:",
         "an old request drops entries that were acknowledged",
     ),

@@ -21,6 +21,7 @@ from raft_engine.service.state_machine import ServiceMachine
 from raft_engine.storage.directory.address_file import read_moved
 from raft_engine.storage.directory.data_dir import KEYS_FILE, DataDir
 from raft_engine.storage.files import Files
+from raft_engine.storage.identity import load_identity
 from raft_engine.storage.inspect.report import describe
 from raft_engine.storage.log.format import decode_segment_header
 from raft_engine.storage.log.segment_log import SegmentLog
@@ -33,7 +34,7 @@ from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex, Term
 from raft_engine.types.membership import StoredMembership
 from tests.storage.digests import digest_of
-from tests.storage.golden import make_service, make_v2, make_v3, make_v4
+from tests.storage.golden import make_service, make_synced, make_v2, make_v3, make_v4
 from tests.storage.golden.make_v1 import (
     CLUSTER,
     ENTRIES,
@@ -302,3 +303,14 @@ def test_raftctls_keys_beside_the_state_of_an_application():
     machine = ServiceMachine(make_service.OnDisk(), SERVICE_GOLDEN / "sm" / KEYS_FILE)
     assert machine.applied() == log_id(1, 1)
     assert {key: machine.keys.get(key)[0] for key in make_service.KEYS} == make_service.KEYS
+
+
+SYNCED_GOLDEN = Path(__file__).parent / "golden" / "synced"
+SYNCED_SHA256 = "608c61268048a9d0a268e40664754be68d4c0c10b93c62e452358cbe032f285a"
+
+
+def test_what_a_node_knows_of_images():
+    assert digest_of(SYNCED_GOLDEN) == SYNCED_SHA256, "a golden directory is never altered: add one for the new version"
+    identity = load_identity(SYNCED_GOLDEN, Files())
+    assert (identity.synced, identity.accepted_at_boot) == ((make_synced.REPORT,), 1)
+    assert (identity.copied, identity.lacks) == ("running", make_synced.LACKS)

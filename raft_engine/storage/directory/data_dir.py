@@ -77,6 +77,7 @@ from raft_engine.types.ids import NOBODY, Boot, LogIndex, NodeId, PeerId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import encode_membership
 from raft_engine.types.replaced import KnownBoot, Replaced, merged
+from raft_engine.types.synced import Synced
 
 logger = logging.getLogger("raft_engine.storage")
 
@@ -107,6 +108,9 @@ _PROTECTED_FIELDS: Final = (
     "fenced",
     "superseded_by",
     "replaces",
+    "synced",
+    "lacks",
+    "accepted_at_boot",
 )
 """The fields of an identity that `DataDir.save_identity` ignores, because other methods change them."""
 BOOTS_KEPT: Final = 16
@@ -250,6 +254,7 @@ class DataDir:
         known: Mapping[PeerId, Boot],
         addresses: Mapping[PeerId, str] | None = None,
         took_part: Mapping[PeerId, Boot] | None = None,
+        synced: tuple[Synced, ...] = (),
     ) -> None:
         """Store the latest known boot of each peer.
 
@@ -257,6 +262,7 @@ class DataDir:
             addresses: Where each peer was last reached. Its next boot is verified at that address.
             took_part: A peer on a copied directory takes no part in Raft until the copy is confirmed. For each
                 such peer, this is the last boot in which it did take part.
+            synced: How far this node and its peers have come.
         """
         addresses = addresses or {}
         took_part = took_part or {}
@@ -271,8 +277,13 @@ class DataDir:
             for peer, boot in sorted(known.items())
         )
         with self._identity_lock:
-            if kept != self._identity.known:
-                self._save_identity(self._identity, known=kept)
+            if (kept, synced) != (self._identity.known, self._identity.synced):
+                self._save_identity(self._identity, known=kept, synced=synced)
+
+    def mark_as_image(self, lacks: str) -> None:
+        """Store durably that this directory is an unconfirmed copy, because a peer has found that it `lacks` entries."""
+        with self._identity_lock:
+            self._save_identity(self._identity, copied=Copied.RUNNING, lacks=lacks)
 
     def fence(self, why: str, superseded_by: str = "") -> None:
         """Exclude this node durably, also after later starts.
@@ -298,7 +309,7 @@ class DataDir:
         The copy's hard state must already be complete.
         """
         with self._identity_lock:
-            self._save_identity(self._identity, copied=Copied.NO)
+            self._save_identity(self._identity, copied=Copied.NO, lacks="")
 
     def accept_copy(self) -> None:
         """Store durably that an operator vouches for this copy of a stopped node as the newest one.
@@ -307,7 +318,10 @@ class DataDir:
         """
         created_at = self._files.created_at(self.path / HARD_STATE_NAME)
         with self._identity_lock:
-            self._save_identity(self._identity, copied=Copied.NO, hard_state_created_at=created_at)
+            identity = self._identity
+            self._save_identity(
+                identity, copied=Copied.NO, lacks="", accepted_at_boot=identity.boot_count, hard_state_created_at=created_at
+            )
 
     def end_in_order(self) -> None:
         """Store durably that this run has ended cleanly, so that the directory may be moved.

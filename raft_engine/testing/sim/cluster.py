@@ -272,6 +272,8 @@ class SimCluster(ABC):
         if not is_reachable:
             return None
         boots = node.handshakes.boots
+        if asker.handshakes is not None:
+            node.handshakes.remind(asker.me, asker.handshakes.boots.held_against(node_id))
         return node.me, boots.mine, boots.is_unconfirmed()
 
     def send(self, node: SimNode, target: PeerId, message: Message) -> None:
@@ -282,10 +284,14 @@ class SimCluster(ABC):
         start_number_when_sent = recipient.start_number
         event = MessageReceived(node.me, message)
         lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
+        opens_connection = node.handshakes is not None and not isinstance(message, RESPONSES)
+        reports = node.handshakes.boots.held_against(target.node_id) if node.handshakes and opens_connection else ()
 
         def arrive() -> None:
             if recipient.start_number != start_number_when_sent:
                 return  # the process has ended, and its connections with it
+            if recipient.handshakes is not None:
+                recipient.handshakes.remind_once(node.me, lineage, reports)
             if recipient.handshakes is None or recipient.handshakes.accepts_message(node, lineage, message):
                 recipient.feed(event)
 

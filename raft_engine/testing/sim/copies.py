@@ -23,6 +23,8 @@ The faults stay within *limits*, so that a cluster can survive them:
   writes. So such a copy is put back only while no other node lacks data.
 - All nodes continue from copies only if the copies were made when all nodes had stopped. Then
   nothing is lost, and an operator accepts them.
+- An *image* of the disk keeps the file numbers, so only the peers can notice it. It is put back only if every other
+  member has stored that the node had come further, and nobody has permitted a revert.
 - Cases that cannot be detected are left out: copies of all nodes from different moments, and a
   clone of the only voter.
 
@@ -44,6 +46,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+from raft_engine.core.commands import AppendEntries
 from raft_engine.errors import RaftError
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.hard_state import read_hard_state
@@ -53,8 +56,10 @@ from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SavedDisk, SimNode, Wiped
 from raft_engine.testing.sim.operators import Operators
-from raft_engine.testing.sim.rejoin_tracking import COPIED, Returns
+from raft_engine.testing.sim.rejoin_tracking import COPIED, OLDER_COPY, Returns
+from raft_engine.types.entry import Entry
 from raft_engine.types.ids import Boot, PeerId
+from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership
 
 NUMBERS_EACH: Final = 1_000_000
@@ -233,9 +238,14 @@ class Copies:
         self._simulation.note("original_put_back", f"{node.me} although its copy participated")
         # The original lacks what the node has stored on the copy, so it is put back like any old copy.
         self._put_in_place(node, original)
-        node.stale_original_disk = node.disk  # `node.is_outdated` is true while it runs on this disk
-        self._simulation.boot(node)
+        self._start_outdated(node)
         moment.strike()
+
+    def _start_outdated(self, node: SimNode) -> None:
+        """Start a node on an old disk that it cannot recognise as one."""
+        node.stale_original_disk = node.disk  # `node.is_outdated` is true while it runs on this disk
+        node.set_back_as = node.me
+        self._simulation.boot(node)
 
     def _may_return_to_outdated_original(self, node: SimNode) -> bool:
         """Return whether the limits allow a return to an original whose copy has participated."""
@@ -307,6 +317,59 @@ class Copies:
         self._simulation.stop(node)
         return True
 
+    # -- images ------------------------------------------------------------------------------------
+
+    def image_and_put_back_later(self, serial: int, dice: random.Random) -> None:
+        """Take an image of a running node's disk. Put it back a few seconds later, at a worst moment if there is one."""
+        simulation = self._simulation
+        node = self._any_node(dice)
+        if not self._is_sound(node) or node.engine is None or _may_lack_data(node):
+            return
+        image = self.take_image(node)
+
+        def prepare() -> None:
+            if self._may_put_image_back(node, image):
+                simulation.at(WORST_MOMENT_WRITES_MS, partial(put_back, self._begin_worst_moment(node, dice)))
+
+        def put_back(moment: WorstMoment | None) -> None:
+            if not self._may_put_image_back(node, image):
+                if moment is not None:
+                    moment.end()
+                return
+            lost_entries = node.durable.last.index - image.durable.last.index
+            simulation.note_fault(serial, "disk_image", node.me, f" loses {lost_entries} entries")
+            self.put_image_back(node, image, moment)
+
+        simulation.at(1500 + dice.random() * 1500, prepare)
+
+    def take_image(self, node: SimNode) -> SavedDisk:
+        """Return an image of the whole disk, which keeps the file numbers."""
+        disk = node.disk.copy()
+        disk.settle()
+        return SavedDisk(disk, node.durable.copy(), tuple(node.unreported), node.me)
+
+    def put_image_back(self, node: SimNode, image: SavedDisk, moment: WorstMoment | None) -> None:
+        """Restart a node on an image of its disk. The moment strikes first, as the leader would notice the loss by itself."""
+        self._rejoin_tracking.begin(node, OLDER_COPY)
+        self._put_in_place(node, image)
+        if moment is not None:
+            moment.strike()
+        self._start_outdated(node)
+
+    def _may_put_image_back(self, node: SimNode, image: SavedDisk) -> bool:
+        simulation = self._simulation
+        leader = simulation.leader()
+        if leader is None or leader.leading is None or node.me != image.me or simulation.chaos.is_over:
+            return False
+        progress = leader.leading.progress.get(node.me)
+        if simulation.config.allow_log_reversion or (progress is not None and progress.is_armed(leader.clock())):
+            return False
+        if not leader.state.membership.is_member(node.me) or not self._operators.all_healthy(leader):
+            return False
+        last_in_image = max([image.durable.last, *(entry.log_id for entry in _appended(image))])
+        witnesses = [simulation.nodes[peer.node_id] for peer in leader.state.membership.members() - {node.me}]
+        return self._may_lose_data(node) and all(_has_stored_more(other, node.me, last_in_image) for other in witnesses)
+
     # -- clones ------------------------------------------------------------------------------------
 
     def _run_clone(self, serial: int, dice: random.Random) -> None:
@@ -338,9 +401,7 @@ class Copies:
         clone = SimNode(self._simulation, node.node_id, self._clone_count)
         copy = self._copied(node)
         if is_image:
-            disk_image = node.disk.copy()
-            disk_image.settle()
-            copy = copy._replace(disk=disk_image)
+            copy = self.take_image(node)
         clone.me = node.me
         clone.hold(copy)
         self._simulation.clones.append(clone)
@@ -541,6 +602,18 @@ def _has_stored_boot(node: SimNode, peer: PeerId, boot: Boot) -> bool:
     if node.data_dir is None:
         return False
     return any(known.peer == peer and known.boot == boot for known in node.data_dir.identity.known)
+
+
+def _has_stored_more(node: SimNode, peer: PeerId, last: LogId) -> bool:
+    """Return whether the node has a directory open which says that `peer` had synced an entry after `last`."""
+    if node.data_dir is None:
+        return False
+    return any(report.peer == peer and report.entry > last for report in node.data_dir.identity.synced)
+
+
+def _appended(saved: SavedDisk) -> list[Entry]:
+    """Return the entries that were being written when the disk was saved. It may hold them."""
+    return [entry for command in saved.unreported if isinstance(command, AppendEntries) for entry in command.entries]
 
 
 def _may_lack_data(node: SimNode) -> bool:

@@ -16,8 +16,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
+from raft_engine.config import Config
 from raft_engine.core.copy_confirmation import others_to_tell, voters_to_ask
 from raft_engine.core.events import CopyConfirmed, Excluded
 from raft_engine.errors import TransportError
@@ -33,7 +34,9 @@ from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest, Recoll
 from raft_engine.types.ids import Boot, NodeId, PeerId
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Outcome
+from raft_engine.types.synced import Synced
 
+T = TypeVar("T")
 ANSWER_MS: Final = 500.0
 """How long the node waits for a voter's answer."""
 OnAnswer = Callable[[PeerId, Recollection | None], None]
@@ -44,12 +47,14 @@ class Surroundings(Protocol):
     """What the confirmation needs of the simulated cluster."""
 
     now: float
+    config: Config
     faults: Faults
     network: SimNetwork
 
     @property
     def nodes(self) -> Mapping[NodeId, ConfirmingNode]: ...
     def note(self, what: str, detail: str) -> None: ...
+    def violated(self, what: str) -> None: ...
 
 
 class ConfirmingNode(Process, Protocol):
@@ -58,10 +63,12 @@ class ConfirmingNode(Process, Protocol):
     confirming: Confirming | None
     tickets: Tickets
     takes_no_part: bool
+    set_back_as: PeerId | None
 
     @property
     def simulation(self) -> Surroundings: ...
     def clock(self) -> float: ...
+    def guarded(self, action: Callable[[], T]) -> T | None: ...
     def forget_copy(self) -> None: ...
 
 
@@ -96,6 +103,8 @@ class Confirming:
         self._node = node
         self._data_dir = data_dir
         boots.on_refused = lambda _peer, why: node.later(0.0, lambda: self._fence(why))
+        boots.on_reminded = self._on_reminded
+        boots.allows_reversion = lambda: node.simulation.config.allow_log_reversion
 
     @property
     def is_fenced(self) -> bool:
@@ -109,6 +118,29 @@ class Confirming:
         """Ask the other voters if this directory is a copy."""
         if self.is_excluded and not self.is_fenced:
             self._node.later(0.0, self._begin_round)
+
+    def recollect(self, asker: PeerId) -> Recollection:
+        """Return this node's answer to a question. Its engine must run."""
+        node = self._node
+        assert node.engine is not None
+        return self.directory.recollect(asker, node.engine.metrics(node.clock()), node.simulation.config)
+
+    def _on_reminded(self, witness: PeerId, reports: tuple[Synced, ...]) -> None:
+        """Exclude the node if it lacks what it once reported. Only a node whose disk was set back may find that."""
+        node = self._node
+        if node.engine is None:
+            return
+        metrics = node.engine.metrics(node.clock())
+        if not node.guarded(lambda: self.directory.notice_image(witness, reports, metrics)):
+            return
+        why = self.directory.excluded
+        if node.set_back_as != node.me:
+            node.simulation.violated(f"only an image is taken for one: {node.me} finds that {why}")
+        node.simulation.note("image_noticed", f"{node.me} {why}")
+        node.takes_no_part = True
+        self.since = node.simulation.now
+        node.feed(Excluded(why))
+        self.begin()
 
     def _begin_round(self, claimed_boot: Boot | None = None) -> None:
         """Begin a round, in which each voter is asked once.
@@ -171,7 +203,7 @@ class Confirming:
         def answer() -> None:
             if other.engine is None or other.me != peer or other.confirming is None:
                 return
-            recollection = other.confirming.directory.recollect(node.me, other.engine.metrics(other.clock()))
+            recollection = other.confirming.recollect(node.me)
             simulation.network.send(simulation.faults, other.node_id, node.node_id, lambda: receive_answer(recollection))
 
         def receive_answer(recollection: Recollection) -> None:

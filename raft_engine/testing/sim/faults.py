@@ -42,7 +42,7 @@ STALL_KINDS: Final = ("disk_hangs", "disk_crawls", "all_disks_crawl", "large_pac
 """The faults of `sim/stalls`. All of them use the random stream and the slot of the first kind."""
 SLOW_KINDS: Final = ("slow_election", "narrow_link")
 """The faults of `sim/slowness`. All of them use the random stream and the slot of the first kind."""
-COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS, *SLOW_KINDS, "leader_restart")
+COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS, *SLOW_KINDS, "leader_restart", "disk_image")
 """These kinds are too rare to be counted in pairs."""
 TOGETHER_MS: Final = 2000.0
 """Two faults within this time on one cluster are a pair."""
@@ -160,6 +160,10 @@ class Faults:
     """
     leader_restarts_per_s: float = 0.0
     """The leader restarts and leads again while a follower installs its snapshot, and is then cut off."""
+    images_per_s: float = 0.0
+    """A machine gets back an image of its disk that lacks writes which a quorum needed it for. Only in runs with
+    this fault do nodes report to each other how far they have come.
+    """
 
     @property
     def exchanges_starts(self) -> bool:
@@ -168,7 +172,8 @@ class Faults:
         They do so only in runs in which directories are copied or memory is restored. In other runs,
         a node on an older image of its disk must be detected by the entries that it lacks.
         """
-        return self.copies_per_s + self.moves_per_s + self.clones_per_s + self.undone_wipes_per_s + self.resumes_per_s > 0
+        copying = self.copies_per_s + self.moves_per_s + self.clones_per_s
+        return copying + self.undone_wipes_per_s + self.resumes_per_s + self.images_per_s > 0
 
 
 CALM: Final = Faults(

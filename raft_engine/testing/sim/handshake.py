@@ -30,6 +30,7 @@ from raft_engine.transport.dialing import STALE_COUNT
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.ids import Boot, Lineage, NodeId, PeerId
 from raft_engine.types.messages import RESPONSES, Message, VoteRequest
+from raft_engine.types.synced import Synced
 
 
 class Process(Protocol):
@@ -60,13 +61,15 @@ class Handshakes:
         took_part = {item.peer: item.took_part for item in data_dir.identity.known if item.took_part is not None}
         self.lineage: Lineage = data_dir.identity.boots
         """The boots that this process reports for itself."""
-        self.boots = Boots(lambda: self.lineage, known, self._save_soon, took_part=took_part)
+        self.boots = Boots(lambda: self.lineage, known, self.save_soon, took_part=took_part, synced=data_dir.identity.synced)
         """What this process knows about the boots of its peers."""
         self.accepted_from: dict[PeerId, Process] = {}
         """For each peer, the process that connected last. Answers go back to that process."""
         self._node = node
         self._data_dir = data_dir
         self._is_save_scheduled = False
+        self._reminded_by: set[Boot] = set()
+        """The boots of peers that have sent a hello with reports."""
         self._stale_counts: dict[PeerId, int] = {}
         """For each peer, how many dials in a row have found a stale boot at its address."""
 
@@ -76,7 +79,8 @@ class Handshakes:
         """Connect to the process at another member's address. Return whether both sides accept each other."""
         listener = other.handshakes
         assert listener is not None
-        is_welcome = listener.on_hello(self._node, self.boots)
+        listener.remind(self._node.me, self.boots.held_against(other.node_id))
+        is_welcome = other.handshakes is listener and listener.on_hello(self._node, self.boots)
         if not is_welcome:
             return False
         return self._on_welcome(other.me, listener)
@@ -98,6 +102,17 @@ class Handshakes:
             self._node.feed(PeerRolledBack(peer, why_stale))
 
     # -- this node listens -------------------------------------------------------------------------
+
+    def remind(self, witness: PeerId, reports: tuple[Synced, ...]) -> None:
+        """Handle what a hello says of this node's earlier progress. The process may die meanwhile."""
+        if reports:
+            self.boots.on_reminded(witness, reports)
+
+    def remind_once(self, witness: PeerId, lineage: Lineage, reports: tuple[Synced, ...]) -> None:
+        """Handle the hello that precedes a real process's first request. A simulated one sends without dialing."""
+        if reports and lineage[0] not in self._reminded_by:
+            self._reminded_by.add(lineage[0])
+            self.remind(witness, reports)
 
     def on_hello(self, dialer: Process, dialer_boots: Boots) -> bool:
         """Return whether a dial is accepted. An accepted boot takes part from here on, unless it is unconfirmed."""
@@ -189,11 +204,11 @@ class Handshakes:
         self.boots.takes_part(peer, boot)
         self._node.later(self._node.disk_delay(), save_and_continue)
 
-    def _save_soon(self) -> None:
+    def save_soon(self) -> None:
         if not self._is_save_scheduled:
             self._is_save_scheduled = True
             self._node.later(self._node.disk_delay(), self._save)
 
     def _save(self) -> None:
         self._is_save_scheduled = False
-        self._data_dir.keep_known_boots(self.boots.known, took_part=self.boots.took_part)
+        self._data_dir.keep_known_boots(self.boots.known, took_part=self.boots.took_part, synced=self.boots.synced)

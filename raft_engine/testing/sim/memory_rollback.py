@@ -120,6 +120,7 @@ def _restore(simulation: SimCluster, node: SimNode, saved: _SavedLeader) -> None
     """
     simulation.stop(node)
     node.hold(saved.image)  # replaces the disk
+    node.set_back_as = node.me
     simulation.record(node, Wiped("rolled_back", saved.image.durable.last), [])
     node.set_clock(node.rate, jump_ms=saved.clock_ms - node.clock())
     simulation.void_leases()

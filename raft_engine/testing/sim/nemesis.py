@@ -153,6 +153,7 @@ class Nemesis:
                 faults.leader_restarts_per_s,
                 LeaderRestarts(self._simulation, self._operators, test_reads=self._coup).begin,
             ),
+            ("disk_image", faults.images_per_s, self._copies.image_and_put_back_later),
         ]
         for name, rate, action in plan:
             self._simulation.repeat(f"times of {name}", rate, partial(self._inject, slot_of(name), action))
@@ -617,6 +618,7 @@ def _set_disk_back(node: SimNode, image: _Image) -> None:
     node.disk.visible = image.files.copy()
     node.disk.durable = image.files
     node.disk.pending.clear()
+    node.set_back_as = node.me
     node.hold(SavedDisk(node.disk, image.log, image.unreported, image.me))
 
 

@@ -38,7 +38,7 @@ from raft_engine.core.engine import Engine
 from raft_engine.core.events import Event, LogIoFlushed, SnapshotBuilt, SnapshotInstalled, Ticked
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.state import READ_IDS, RaftState, Restored
-from raft_engine.errors import Panicked, RaftError, RolledBack
+from raft_engine.errors import Fatal, Panicked, RaftError, RolledBack
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.dispatcher import Dispatcher
@@ -57,6 +57,7 @@ from raft_engine.testing.sim.disk_image import DiskImage
 from raft_engine.testing.sim.faults import Chaos
 from raft_engine.testing.sim.file_store import FileStore
 from raft_engine.testing.sim.handshake import Handshakes
+from raft_engine.testing.sim.synced_reports import exchange_reports
 from raft_engine.transport.interface import Transport, TransportEvents
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import Entry
@@ -206,8 +207,11 @@ class SimNode:
     """
     stale_original_disk: SimDisk | None = None
     """The original disk, if the node returned to it after it had participated on a copy. This disk lacks
-    what the node acknowledged on the copy, and the node cannot detect that.
+    what the node acknowledged on the copy, and the node cannot detect that. An image is such a disk too, until
+    the voters have confirmed it.
     """
+    set_back_as: PeerId | None = None
+    """The last incarnation whose disk was set back in a way that the node itself cannot see."""
     original_until_confirmed: SavedDisk | None = None
     """The original disk, while the node runs on a copy that is not confirmed yet. During that time, the
     node can return to this disk without losing anything.
@@ -307,6 +311,7 @@ class SimNode:
         """Let the node participate, and forget the directory that a copy has replaced."""
         self.takes_no_part = False
         self.original_until_confirmed = None
+        self.stale_original_disk = None
 
     def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None:
         """Probe the address of another node; see `SimCluster.answers_at_address`.
@@ -554,7 +559,8 @@ class SimNode:
         self.handshakes = Handshakes(self, data_dir)
         self.confirming = Confirming(self, data_dir, self.handshakes.boots)
         self.takes_no_part = self.confirming.is_excluded
-        return msgspec.structs.replace(restored, excluded=self.confirming.directory.excluded)
+        directory = self.confirming.directory
+        return msgspec.structs.replace(restored, excluded=directory.excluded, known_committed=directory.known_committed)
 
     def _create_engine(self, data_dir: DataDir, restored: Restored) -> None:
         self.broken = ""
@@ -611,6 +617,8 @@ class SimNode:
         self._tick()
         if self.confirming is not None:
             self.confirming.begin()
+        if self.simulation.faults.images_per_s:
+            self.later(0.0, lambda: exchange_reports(self))
 
     def _reset_log_model(self, content: DiskImage) -> None:
         """Tell the checks that the log holds exactly `content`, and that all of it is durable."""
@@ -672,6 +680,10 @@ class SimNode:
         except RolledBack as error:
             self._fence_and_fail(str(error))
             return
+        except Fatal as error:  # `guarded` would take a contradicted entry for the result of a fault
+            if isinstance(error, Panicked):
+                raise
+            raise AssertionError(f"committed is for ever: {self.me} stops: {error}") from error
         if not commands and isinstance(event, Ticked):
             self.simulation.record(self, event, commands)
             return  # most events are ticks that change nothing
