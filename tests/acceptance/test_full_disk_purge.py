@@ -212,6 +212,7 @@ def test_a_store_at_its_quota_refuses_puts_and_accepts_them_after_deletions(on_d
     node = cluster[1]
     set_quota(node.data, "150M")
     cluster.put("first", b"value")
+    engine_starts = node.status()["engine_starts"]
     keys = (f"k{number}" for number in itertools.count())
     written = []
 
@@ -223,7 +224,7 @@ def test_a_store_at_its_quota_refuses_puts_and_accepts_them_after_deletions(on_d
         return False
 
     wait_until(is_full, "puts are refused")
-    assert (node.read("first"), node.status()["engine_starts"]) == (b"value", 1)
+    assert (node.read("first"), node.status()["engine_starts"]) == (b"value", engine_starts)
     assert node.status()["free_bytes"] < 100 * 2**20
     for key in written:
         wait_until(lambda key=key: node.client.delete(f"/v1/kv/{key}").is_success, "the key is deleted")
