@@ -64,6 +64,15 @@ def test_the_worst_finding_survives_chmod_and_a_restart(directory, may_rename, n
     assert found(directory) == finding
 
 
+def test_a_deleted_marker_becomes_a_note_when_there_is_space(directory):
+    mark(directory, DIFFERENCE, may_rename=False)
+    with failing("pwrite", errno.EDQUOT), pytest.raises(OSError, match="quota"):
+        make_markers(directory)
+    assert found(directory) == "difference"
+    make_markers(directory)
+    assert b"differs" in (directory / "damaged").read_bytes()
+
+
 def test_a_marker_does_not_replace_the_details(directory):
     write_note(directory, DIFFERENCE)
     mark(directory, Note(reason="a page is altered", differs=DIFFERENCE.differs))

@@ -94,11 +94,13 @@ def write_note(directory: Path, note: Note) -> None:
 
 
 def make_markers(directory: Path) -> None:
-    """Make the markers, unless they were made. A marker that was deleted to record a finding stays deleted.
+    """Make the markers, unless they were made. A finding for which one was deleted is first written as a note.
 
     Raises:
         OSError: The disk failed.
     """
+    if _deleted_markers(directory):
+        write_note(directory, read_note(directory))
     if (directory / MARKERS_MADE_FILE).exists():
         return
     for name, note in _MARKERS.items():
