@@ -17,7 +17,7 @@ from raft_engine.types.ids import NodeId
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_node
 from scripts.generate_alarms_and_rules import texts
 from tests.certificates import DAY, Authority
-from tests.server.test_tls_settings import ALLOW, REACHABLE, TOKENS, load, watch_of, without_delays, write
+from tests.server.tls_files import ALLOW, REACHABLE, TOKENS, load, watch_of, without_delays, write
 
 CHANGES_A_FILE = re.compile(r"SIGHUP|node\.toml|tokens file|\bdata_dir\b|\btls\b|certificate", re.IGNORECASE)
 BY_HAND = re.compile(r"SIGHUP|\bcopy\b|reloads|restart the|correct the file")

@@ -14,7 +14,7 @@ from raft_engine.__main__ import main
 from raft_engine.common.certificates import read_certificates
 from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import Role
-from raft_engine.server.certificate_watch import CertificateWatch, load_or_refuse
+from raft_engine.server.certificate_watch import CertificateWatch
 from raft_engine.server.node_config import load_node_config, settings_by_name
 from raft_engine.server.node_settings import SETTINGS
 from raft_engine.transport.credentials import NodeTls
@@ -22,25 +22,7 @@ from raft_engine.types.ids import NodeId
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_node
 from tests.certificates import DAY, Authority
 from tests.messages import mentions
-from tests.tokens import hash_token
-
-FILES = '[tls]\ncert = "node-1.crt"\nkey = "node-1.key"\nca = "ca.crt"\n'
-ALLOW = FILES + 'mode = "allow"\n'
-TOKENS = 'tokens = "tokens"\n'
-REACHABLE, LOCAL = "192.0.2.1", "127.0.0.1"
-
-
-def write(tmp_path, more: str, host: str = LOCAL, *, cluster: str = "demo"):
-    path = tmp_path / "node.toml"
-    listen = f'[listen]\nmanagement = "{host}:9101"\nraft = "{host}:9201"\n'
-    path.write_text(f'cluster = "{cluster}"\nnode_id = 1\ndata_dir = "data"\n{listen}{more}')
-    (tmp_path / "tokens").write_text(f"admin ann {hash_token('x')}\noperate bot cert:Client-bot.demo\n")
-    (tmp_path / "tokens").chmod(0o600)
-    return path
-
-
-def load(*arguments, **how):
-    return load_node_config(write(*arguments, **how))
+from tests.server.tls_files import ALLOW, FILES, REACHABLE, TOKENS, load, watch_of, without_delays, write
 
 
 def test_three_files_are_enough(tmp_path):
@@ -134,16 +116,6 @@ def test_the_role_of_a_certificate_is_in_the_tokens_file(tmp_path):
 
 
 # --- the files of a running node ---
-
-
-def without_delays(monkeypatch) -> None:
-    monkeypatch.setattr("raft_engine.server.certificate_watch.ALARM_AFTER_S", 0.0)
-    monkeypatch.setattr("raft_engine.server.certificate_watch.RETRY_S", 0.0)
-
-
-def watch_of(tmp_path, text: str = FILES) -> CertificateWatch:
-    config = load(tmp_path, text)
-    return CertificateWatch(NodeTls(load_or_refuse(config.tls, NodeId(1))), NodeId(1), config.advertise.management)
 
 
 @pytest.mark.parametrize(
