@@ -269,7 +269,13 @@ def test_a_colleague_disables_a_removed_machine_and_its_timer(machines, is_recor
     assert machines.apply().data["disabled"] == [2]
     assert (machines[2].answers(), any(machines[2].data.glob("log/*"))) == (False, True)
     assert not accepts(machines[1], machines[2].config.with_name("doctor-fix.token"))
+    assert "# decommissioned: node 2" in machines[1].config.with_name("tokens").read_text()
     assert machines.apply().data["changed"] is False
+    if is_recorded:  # the manual's way back into the cluster
+        machines[2].start()
+        machines.raftctl("member", "add", f"{machines.network}2", "--voter", "--yes")
+        assert machines.apply().data["applied"] == [1, 2]
+        assert "decommissioned" not in tokens.read_text() + machines[1].config.with_name("tokens").read_text()
 
 
 def test_the_machine_of_a_rolled_back_replacement_waits_for_the_next_attempt(machines):
