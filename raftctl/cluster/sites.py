@@ -61,7 +61,8 @@ class Site(NamedTuple):
     @property
     def offline_backup(self) -> Command:
         """The command that saves the stopped node's data. Its arguments are known only for a service."""
-        return EngineCommand("backup", *((SERVICE_DATA, SAVED_KEYS) if self.deployment.is_service else (DIR, FILE)))
+        directory, file = (SERVICE_DATA, SAVED_KEYS) if self.deployment.is_service else (DIR, FILE)
+        return EngineCommand("backup", directory, file)
 
     def while_stopped(self, node: str, command: Command) -> Advice:
         """Return the steps that run a command on a stopped node. `node` names it in the sentence."""
