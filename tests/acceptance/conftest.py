@@ -18,6 +18,8 @@ from tests.ports import free_sandbox_port
 ClusterMaker = Callable[..., Cluster]
 LONG = ("documented_operations", "rejoin_interrupted", "rejoin_cut_off", "lost_runners", "documented_recovery", "etcd_")
 """Files that take minutes. Begun last, one of them would keep all other workers waiting."""
+WITHOUT_IMAGES = {f"test_{name}.py" for name in ("backup", "crashes", "disaster", "rejoin", "upgrade")}
+"""Files that crash, rebuild, restore, recover and upgrade nodes, none of which may be taken for the image of a disk."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -65,6 +67,9 @@ def make_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Clu
         cluster.end()
         if not request.node.stash.get(_failed, False):
             cluster.remove_data()
+    if request.path.name in WITHOUT_IMAGES:
+        logs = [node.log for cluster in made for node in cluster if node.log.exists()]
+        assert [log for log in logs if b"restored from an older image" in log.read_bytes()] == []
 
 
 @pytest.fixture

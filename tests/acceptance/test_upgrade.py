@@ -100,7 +100,6 @@ def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_cluster, 
     assert [missing(load, node) for node in cluster] == [[], [], []]
     assert_equal_contents(list(cluster))
     cluster.raftctl("health", "--wait")
-    assert [node.node_id for node in cluster if "older image" in node.log.read_text("utf-8")] == []
 
 
 def assert_named_and_refused(cluster, version):
