@@ -123,6 +123,7 @@ class SendSnapshotChunk(msgspec.Struct, frozen=True):
     meta: SnapshotMeta
     offset: int
     first_byte_only: bool = False
+    first_index: int = 0
 
 
 class SetPeers(msgspec.Struct, frozen=True):

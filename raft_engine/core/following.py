@@ -152,7 +152,10 @@ def _append_new_entries(state: RaftState, sender: PeerId, request: AppendRequest
     new = entries if continues_log else _new_entries(state, entries)
     if not new:
         last_sent = entries[-1].log_id if entries else request.prev
-        return last_sent if last_sent.index >= state.log.purged.index else state.log.purged
+        if last_sent.index >= state.log.purged.index:
+            return last_sent
+        _keep_committed(state, sender, last_sent)
+        return state.log.purged
     has_been_leader = state.led_upto.index != 0
     if has_been_leader:
         check_own_entries(state, sender, new[0].log_id)  # stops this node if it wrote the entry and has forgotten it
@@ -185,9 +188,10 @@ def _keep_committed(state: RaftState, leader: PeerId, theirs: LogId) -> None:
         Fatal: The leader lacks such an entry.
     """
     committed = state.log.get(max(state.committed, state.committed_before_start))
-    if committed is None or theirs.index < state.log.purged.index or state.log.has(theirs):
-        return
-    if theirs.index <= committed.index:
+    purged = state.log.purged
+    # The term of a purged entry is forgotten, but terms never decrease along a log.
+    may_hold = theirs.term <= purged.term if theirs.index < purged.index else state.log.has(theirs)
+    if committed is not None and theirs.index <= committed.index and not may_hold:
         raise Fatal(
             f"the leader, node {leader.node_id}, lacks committed writes that this node holds, up to {entry_text(committed)}: "
             "other nodes have returned with older data, and this node may have the only copy. Its data is unchanged. "
@@ -241,6 +245,8 @@ def on_snapshot_chunk(state: RaftState, sender: PeerId, chunk: SnapshotChunk, no
         out.report("snapshot_refused", f"{chunk.meta.last_log_id} is later than term {chunk.vote.term}", warning=True)
         return
     _keep_committed(state, sender, chunk.meta.last_log_id)
+    if chunk.first_index:  # the end of a snapshot that lies beyond the committed entries contradicts none of them
+        _keep_committed(state, sender, LogId(chunk.vote.term, sender.node_id, LogIndex(chunk.first_index)))
     if _is_needless(state, chunk.meta):
         _answer_chunk(state, sender, chunk.session, chunk.round, chunk.meta, chunk.meta.size_bytes, installed=True)
         return

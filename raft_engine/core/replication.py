@@ -345,6 +345,7 @@ def send_chunk(
             progress.snapshot,
             progress.snapshot_offset,
             first_byte_only,
+            leader.first_index,
         )
     )
 

@@ -268,6 +268,7 @@ class SnapshotTransfers:
             done=offset + len(data) >= command.meta.size_bytes,
             is_checked=is_checked,
             proof=proof,
+            first_index=command.first_index,
         )
         if pace is None:
             self.transport.send(command.target, chunk)

@@ -125,6 +125,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
         is_checked: In the last chunk of a file, whether the sender has verified the file's rows and
             structure.
         proof: Takes the place of all data, for a receiver that has an early copy of the file.
+        first_index: The index of the sender's first entry as the leader of this term, or 0 from 0.9.0.
     """
 
     vote: Vote
@@ -136,6 +137,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
     done: bool
     is_checked: bool = False
     proof: FileProof | None = None
+    first_index: int = 0
 
 
 class SnapshotChunkResponse(msgspec.Struct, frozen=True):

@@ -199,6 +199,24 @@ async def test_the_only_copy_of_a_committed_write_is_kept(trio: Trio, tmp_path, 
     assert base64.b64encode(b"last").decode() in saved.read_text()
 
 
+async def test_the_only_copy_is_kept_after_the_others_have_purged_their_logs(trio: Trio):
+    last = await leave_last_write_to_node_1(trio)
+    await trio.start(2, 3)
+    await until_waiting(trio, 3, "an answer from node 1")
+    await accept(trio, 3)
+    for _ in range(3):
+        entry = await write(trio, b"other")
+    leader = await trio.leader()
+    await leader.trigger.snapshot()
+    await leader.wait(DEADLINE_S).metrics(lambda metrics: metrics.snapshot >= entry, "the snapshot")
+    await leader.trigger.purge_log(entry.index)
+    await leader.wait(DEADLINE_S).metrics(lambda metrics: metrics.purged >= entry, "the purge")
+    await trio.start(1)
+    raft = trio.rafts[1]
+    await until(lambda: raft.fatal or raft.metrics().applied >= entry)
+    assert raft.metrics().last_log == last
+
+
 async def test_a_wiped_node_and_the_undo_of_its_wipe_are_no_image(trio: Trio):
     await lead(trio, 1)
     await write_for_all_to_see(trio)
