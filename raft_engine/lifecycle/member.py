@@ -51,6 +51,7 @@ from raft_engine.lifecycle.full_disk import FullDisk
 from raft_engine.lifecycle.joined_cluster import JoinedCluster
 from raft_engine.lifecycle.kind_guard import KindGuard
 from raft_engine.lifecycle.last_contact import note_contacts
+from raft_engine.lifecycle.learner_removal import LearnerRemoval
 from raft_engine.lifecycle.lost_snapshot import replace_lost_snapshots
 from raft_engine.lifecycle.moved_members import commit_new_addresses
 from raft_engine.lifecycle.older_members import OlderMembers
@@ -162,6 +163,7 @@ class Member:
         )
         self._fencing = Fencing(self.data_dir, self._tasks, self.forming.ask, self.addresses, lambda: self.raft)
         self._fencing.boots.allows_reversion = lambda: self.config.allow_log_reversion
+        self.learner_removal = LearnerRemoval(self.forming.ask, self.addresses)
         self._older_members = OlderMembers(self._tasks, lambda: self.raft, self.ask_status)
         self._joined = JoinedCluster(self.data_dir, self._lock, on_joined=self._fencing.replaced.store)
 
@@ -551,6 +553,7 @@ class Member:
         beside.start(replace_lost_snapshots(raft, self.data_dir, self.data_dir.snapshots))
         beside.start(note_contacts(raft, self.data_dir, self.forming.ask, self.addresses))
         beside.start(self._fencing.exchange_reports(raft))
+        beside.start(self.learner_removal.watch(raft, self.identity.cluster))
         if self.addresses.moved:
             beside.start(self._commit_moved_addresses(raft))
         if not self.identity.cluster_id:

@@ -548,13 +548,17 @@ class Node:
     @property
     def is_removed(self) -> bool:
         seen = self.member.last_metrics if self.raft is None else outline_of(self.raft)
-        return seen is not None and (is_removed(seen) or is_refused_by_voters(seen, self.tls.decommissioned_by))
+        return seen is not None and (
+            is_removed(seen)
+            or self.member.learner_removal.is_known(seen.membership)
+            or is_refused_by_voters(seen, self.tls.decommissioned_by)
+        )
 
     def _removal_alarms(self) -> tuple[Alarm, ...]:
-        """Return the alarm `removed` for a node whose engine cannot learn of the removal, because the voters refuse it."""
+        """Return the alarm `removed` for a node whose engine cannot learn of it: a learner, or a decommissioned node."""
         if self.raft is None or not self.is_removed or is_removed(outline_of(self.raft)):
             return ()
-        return (removal_alarm(self.node_id, "and the voters refuse it as decommissioned"),)
+        return (removal_alarm(self.node_id, "according to the voters"),)
 
     @property
     def comparison(self) -> Comparison | None:

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from raft_engine.errors import TransportError
+from raft_engine.lifecycle import learner_removal
 from raft_engine.management.protocol.access import Security, Token, load_tokens
 from raft_engine.server import decommissioned, peer_revocations
 from raft_engine.server.decommissioned import Decommissioned
@@ -90,6 +91,7 @@ class Secured(Cluster):
 @pytest.fixture
 async def cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(peer_revocations, "ASK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(learner_removal, "ASK_INTERVAL_S", 0.05)
     monkeypatch.setattr(decommissioned, "PATIENCE_MIN_S", 3600)
     cluster = Secured(tmp_path)
     await cluster.start()
@@ -201,6 +203,17 @@ async def test_a_removed_node_serves_no_data_until_it_is_added_again(cluster):
     await cluster.remove_3()
     await until(lambda: cluster.nodes[3].is_removed)
     assert await statuses_of_reads(cluster, backup_id) == {503}
+    await cluster.add_3()
+    await until(lambda: not cluster.nodes[3].is_removed)
+    assert await cluster.status_for_bob(3) == 200
+
+
+async def test_a_removed_learner_serves_no_data_until_it_is_added_again(cluster):
+    await cluster.change("POST", "voters", json={"voters": [1, 2], "retain": True})
+    await until(lambda: 3 not in cluster.nodes[3].raft.metrics().membership.membership.voter_ids())
+    await cluster.change("DELETE", "3")
+    await until(lambda: "removed" in cluster.alarms(3))
+    assert await cluster.status_for_bob(3) == 503
     await cluster.add_3()
     await until(lambda: not cluster.nodes[3].is_removed)
     assert await cluster.status_for_bob(3) == 200
