@@ -162,13 +162,15 @@ def check_stays_limited(
 
     Args:
         again: Returns the typed command with another role.
-        replaced: The lines of the certificate that the new one succeeds. Without them, all lines of the owner count.
+        replaced: The lines of the certificate that the new one succeeds. If they grant no keys, all of the owner's count.
 
     Raises:
         CtlError: `refused` if the owner is limited to prefixes, and would get all keys.
     """
-    lines = replaced or [line for line in folder.tokens() if owner_name(line.name) == owner_name(name)]
-    with_keys = [line for line in lines if line.role != "monitor"]
+    of_owner = [line for line in folder.tokens() if owner_name(line.name) == owner_name(name)]
+    with_keys = [line for line in replaced if line.role != "monitor"] or [
+        line for line in of_owner if line.role != "monitor"
+    ]
     if role == "monitor" or not with_keys or not all(line.prefixes for line in with_keys):
         return
     latest = with_keys[-1]

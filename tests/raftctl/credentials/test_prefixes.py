@@ -97,6 +97,13 @@ def test_the_owner_of_a_limited_token_gets_no_certificate_for_all_keys(raftctl, 
     assert limits(tokens) == [Limit(Role.WRITE, (b"a/",))] * 2
 
 
+def test_a_monitor_certificate_of_a_limited_owner_is_not_raised_to_all_keys(raftctl, tokens):
+    raftctl("token create write shop --prefix a/")
+    raftctl("cert client shop --role monitor")
+    raftctl("cert client shop --role write --new-id", code=5)
+    assert limits(tokens) == [Limit(Role.WRITE, (b"a/",)), None]
+
+
 def test_the_limit_of_a_token_is_lifted_by_revoking_it_first(raftctl, tokens):
     raftctl("token create write shop --prefix a/")
     _keep, revoke = raftctl("token create write shop --to second -o json", code=5).error["hint_commands"]
