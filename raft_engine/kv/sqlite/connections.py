@@ -84,6 +84,7 @@ import apsw.sqlite_extra
 from raft_engine.common.system.cleanup import on_error
 from raft_engine.errors import Damaged, StorageFailed
 from raft_engine.kv.sqlite.extension import load_extension
+from raft_engine.storage.disk_space import disk_space
 from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE, SyncError, storage_failed
 from raft_engine.storage.recovery_hints import SERVE_STOPPED
 from raft_engine.types.hints import Hint, run
@@ -259,10 +260,10 @@ def _is_too_full_for_a_file(directory: Path) -> bool:
     """Return whether a lack of blocks or inodes explains why SQLite, which reports no reason, could not create a file."""
     try:
         disk = os.statvfs(directory)
+        lacks_blocks = disk_space(directory).free_bytes < _NEW_FILE_BYTES
     except OSError:
         return False
     lacks_inodes = disk.f_files > 0 and disk.f_favail == 0
-    lacks_blocks = disk.f_bavail * disk.f_frsize < _NEW_FILE_BYTES
     is_read_only = bool(disk.f_flag & os.ST_RDONLY)
     return (lacks_inodes or lacks_blocks) and not is_read_only
 
