@@ -576,11 +576,13 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     if alarm.code == "snapshot_rejected" and can_be_admitted and fits_only_without_old_data(facts.now, node):
         return Advice(alarm.advice, "or give up the node's old data", Command("rejoin-node", node, discard_old_data=True))
     site = site_of(status)
-    has_no_node_to_rebuild_from = len(facts.now.nodes) == 1
-    if alarm.code == "cannot_start" and has_no_node_to_rebuild_from:
+    voters = facts.now.membership.voters
+    is_alone = len(facts.now.nodes) == 1
+    leaves_no_leader_for_rebuild = node in voters and len(voters) < 3 and not _has_damaged_vote(alarm)
+    if alarm.code == "cannot_start" and (is_alone or leaves_no_leader_for_rebuild):
         inspect = site.fit(EngineCommand("inspect", config="node.toml"))
         others = Advice("if the cluster has other members, ask one of them", Command("doctor", e=URL))
-        return Advice("to save its data, stop its process and follow the steps of", inspect, others)
+        return Advice("to save its data, stop its process and follow the steps of", inspect, others if is_alone else None)
     if site.pod and _has_damaged_vote(alarm) and can_be_admitted:
         return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", Command("rejoin-node", node))
     own_hint = _fitted_to_pod(advise_on_alarm(facts.now, status, alarm), status)

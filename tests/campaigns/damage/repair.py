@@ -82,8 +82,6 @@ def _steps(advice: str) -> list[re.Match]:
 
 def _follow(cluster: Cluster, node: Node | None, advice: str) -> bool:
     """Take the steps of the first alternative. Return False if there is nothing to do but wait."""
-    if cluster.shape.voters < 3:
-        advice = advice.rsplit("if the cluster has fewer than three voters", maxsplit=1)[-1]
     steps = _steps(advice)
     for step, following in zip(steps, [*steps[1:], None], strict=False):
         if step["raftctl"]:

@@ -500,6 +500,15 @@ def damage(world: World, *nodes: int) -> None:
         world.nodes[node]["alarms"] = [{"code": "state_damaged", "detail": "", "hint": "restore a backup", "node": node}]
 
 
+def test_one_of_two_voters_that_cannot_start_is_inspected_and_not_rebuilt(cluster, raftctl):
+    voters(cluster, 1, 2)
+    cluster.lead(None)
+    alarm = {"code": "cannot_start", "detail": "", "hint": "rebuild it: raftctl rejoin-node 2", "node": 2}
+    cluster.nodes[2] |= {"state": "stopped", "alarms": [alarm]}
+    fixes = " ".join(one["fix"] or "" for one in raftctl("doctor -o json", code=None).data["findings"])
+    assert ("raft-engine inspect" in fixes, "rejoin-node" in fixes) == (True, False)
+
+
 def test_damaged_voters_are_rebuilt_from_an_intact_learner(cluster, raftctl):
     with_learner(cluster)
     damage(cluster, 1, 2, 3)
