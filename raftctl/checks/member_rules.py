@@ -106,7 +106,7 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     measured = f"{voter_sets(membership.configs)}; {'committed' if membership.committed else 'not committed'}"
     if target is None:
         return finding("config-settled", is_committed, measured, "one voter set, committed")
-    unreached = {node for node, why in observed.absences.items() if why in {Absence.UNREACHED, Absence.FENCED}}
+    unreached = {node for node, why in observed.absences.items() if why in {Absence.UNREACHED, Absence.EXCLUDED}}
     voting_in_own_view = {status.node_id for status in observed.statuses if status.node_id in status.membership.voters}
     mere_learners = {*membership.learners} - voting_in_own_view
     members = {*membership.members} - {target} - unreached - mere_learners
@@ -207,7 +207,7 @@ def _reverts_reported_by_leader(observed: Observation, target: int, excused: Col
 
 def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
     """Return whether a node runs on a directory that the membership does not name, or is fenced for having lost entries."""
-    is_fenced = observed.absence(status.node_id) is Absence.FENCED
+    is_fenced = observed.absence(status.node_id) is Absence.EXCLUDED
     return observed.is_new_incarnation(status) or (is_fenced and lacks_acknowledged_entries(observed, status))
 
 
@@ -247,7 +247,7 @@ def has_intact_data(observed: Observation, node: int) -> bool:
     status = observed.status(node)
     if status is None or not observed.runs(node) or status.applied is None:
         return False
-    has_lost_entries = status.recovering is not None or observed.absence(node) is Absence.FENCED
+    has_lost_entries = status.recovering is not None or observed.absence(node) is Absence.EXCLUDED
     return not status.is_damaged and not has_lost_entries
 
 

@@ -253,7 +253,7 @@ def _needs_more_than_time(observed: Observation, node: int, replication: Replica
         return True
     if observed.rejects_snapshot(node) and not replication.snapshot_sent_bytes:  # the alarm outlasts its cause
         return True
-    return observed.absence(node) is Absence.FENCED or replication.state == Flow.UNREACHABLE
+    return observed.absence(node) is Absence.EXCLUDED or replication.state == Flow.UNREACHABLE
 
 
 def how_to_elect(observed: Observation, node: int) -> Advice:

@@ -68,7 +68,7 @@ class Absence(enum.StrEnum):
 
     Attributes:
         STOPPED: The node answers, but its engine is stopped or has failed.
-        FENCED: The node is excluded from every quorum, for example because it has lost entries that it acknowledged.
+        EXCLUDED: The node counts for no quorum, because it is fenced or its copied directory is not confirmed yet.
     """
 
     SILENT = "does not answer"
@@ -76,7 +76,7 @@ class Absence(enum.StrEnum):
     UNKNOWN = "was not polled in time"
     UNUSABLE = "runs, but cannot be polled because of a certificate"
     NOT_ADMITTED = "is not admitted"
-    FENCED = "is fenced"
+    EXCLUDED = "is excluded"
     UNREACHED = "is not reachable from the leader"
     RECOVERING = "is recovering"
     STALLED = "is stalled"
@@ -499,7 +499,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def _absence_of_follower(self, node_id: int, status: NodeStatus) -> Absence | None:
         flow = self.flow(node_id)
         if status.takes_no_part or flow == Flow.FENCED:
-            return Absence.FENCED
+            return Absence.EXCLUDED
         if flow == Flow.UNREACHABLE:
             return Absence.UNREACHED
         if status.recovering is not None:

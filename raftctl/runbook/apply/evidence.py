@@ -43,7 +43,7 @@ def why_inactive(observed: Observation, node: int, url: str) -> str:
         return "is no member" if observed.membership.nodes else "is in no cluster yet"
     if host_in(url) != host_in(address.management):
         return "has moved, and the members have its old address"
-    if (absence := observed.absence(node)) in {Absence.NOT_ADMITTED, Absence.FENCED, Absence.RECOVERING}:
+    if (absence := observed.absence(node)) in {Absence.NOT_ADMITTED, Absence.EXCLUDED, Absence.RECOVERING}:
         return str(absence)
     return "has no leader to follow" if observed.leader is None else ""
 

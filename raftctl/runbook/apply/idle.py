@@ -32,7 +32,7 @@ from raftctl.runbook.apply.restart import Restart, takes_part
 from raftctl.runbook.framework import Run, Step
 from raftctl.text import node_list
 
-_EXCLUDED: Final = frozenset({Absence.NOT_ADMITTED, Absence.FENCED})
+_EXCLUDED: Final = frozenset({Absence.NOT_ADMITTED, Absence.EXCLUDED})
 """No restart ends these absences."""
 _IDLE: Final = _EXCLUDED | {Absence.STOPPED, Absence.UNREACHED}
 

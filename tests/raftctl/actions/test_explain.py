@@ -110,8 +110,8 @@ def test_a_recovering_or_stopped_node_is_not_elected(cluster, raftctl, state, wh
 @pytest.mark.parametrize(
     ("prepare", "why"),
     [
-        (lambda c: c.target(3).update(state="reverted"), "is fenced"),
-        (lambda c: c.nodes[3].update(alarms=[{"code": "older_copy", "detail": "", "hint": "", "node": 3}]), "is fenced"),
+        (lambda c: c.target(3).update(state="reverted"), "is excluded"),
+        (lambda c: c.nodes[3].update(alarms=[{"code": "older_copy", "detail": "", "hint": "", "node": 3}]), "is excluded"),
         (lambda c: c.target(3).update(state="unreachable"), "is not reachable from the leader"),
         (lambda c: c.nodes[3].update(incarnation="f" * 32), "is not admitted"),
     ],

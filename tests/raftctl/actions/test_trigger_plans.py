@@ -701,7 +701,7 @@ def test_only_a_target_that_the_leader_alone_reaches_can_be_overridden(given, fl
     [
         ({}, "replicate", "answers"),
         ({}, "unreachable", "at 127.0.0.1:9202"),
-        ({}, "reverted", "fenced"),
+        ({}, "reverted", "excluded"),
         (RECOVERING, "replicate", "recovering"),
     ],
 )

@@ -324,7 +324,7 @@ def test_a_node_that_takes_no_part_is_not_counted(cluster, raftctl, code):
     cluster.down[2] = REFUSED
     cluster.nodes[3]["alarms"] = [{"code": code, "detail": "takes no part", "hint": "start node 2", "node": 3}]
     rules = found(raftctl, code=11)
-    assert mentions(rules["quorum"]["evidence"], "1 of 3", "node 3", "fenced", "impossible")
+    assert mentions(rules["quorum"]["evidence"], "1 of 3", "node 3", "excluded", "impossible")
     assert rules["quorum"]["fix"].startswith("start node 2")
     assert "no node could win" in rules["leader"]["evidence"]
 

@@ -186,8 +186,8 @@ def admitted(cluster):
     ("prepare", "why"),
     [
         (lambda cluster: cluster.target(3).update(state="unreachable", lag=3), "is not reachable from the leader"),
-        (lambda cluster: cluster.target(3).update(state="reverted"), "is fenced"),
-        (lambda cluster: cluster.nodes[3].update(alarms=[OLDER_COPY]), "is fenced"),
+        (lambda cluster: cluster.target(3).update(state="reverted"), "is excluded"),
+        (lambda cluster: cluster.nodes[3].update(alarms=[OLDER_COPY]), "is excluded"),
         (lambda cluster: cluster.nodes[3].update(WIPED), "is recovering"),
         (lambda cluster: cluster.nodes[3].update(incarnation="f" * 32, bootstrap_state="blank"), "is not admitted"),
         (admitted, "is not admitted"),
