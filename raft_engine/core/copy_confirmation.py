@@ -41,6 +41,7 @@ from itertools import chain
 
 import msgspec
 
+from raft_engine.common.copy_recovery import RECOVERS
 from raft_engine.types.bootstrap import Recollection
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import NOBODY, Boot, Lineage, NodeId, PeerId, why_not_descended
@@ -48,8 +49,6 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, StoredMembership
 from raft_engine.types.vote import Vote
 
-RECOVERS = "its data directory was copied"
-"""The reason that is stored with the recovery of a copy."""
 Known = tuple[StoredMembership, StoredMembership]
 """Two configurations of one node: the newest that it knows to be committed, and the newest of all."""
 

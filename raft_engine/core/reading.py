@@ -30,9 +30,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common.copy_recovery import RECOVERS
 from raft_engine.core.commands import SendMessage
 from raft_engine.core.committing import serve_reads
-from raft_engine.core.copy_confirmation import RECOVERS
 from raft_engine.core.events import ReadsRequested
 from raft_engine.core.leader import LeaderState, PendingRead
 from raft_engine.core.outbox import Outbox

@@ -88,8 +88,7 @@ def lacks_acknowledged_entries(observed: Observation, status: NodeStatus) -> boo
         return False
     if status.is_older_copy:
         return True
-    may_be_wiped = status.recovering is not None
-    return _leader_saw_revert(observed, status.node_id) and not may_be_wiped
+    return _leader_saw_revert(observed, status.node_id) and not status.may_be_wiped
 
 
 def _leader_saw_revert(observed: Observation, node: int) -> bool:
@@ -234,9 +233,9 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     if node not in observed.membership.voters or status is None:
         return Advice(_to_empty_directory(observed, node), "then", readmit)
     # For a voter that answers, `rejoin-node` sets the old data aside itself.
-    # A recovering node without the alarm `older_copy` may have been wiped by hand, and then still has its vote. A
-    # person must decide in that case, so the command is not marked as `automatic`, which `doctor --fix` would run.
-    has_certainly_lost_vote = status.recovering is None or status.is_older_copy
+    # A person must decide about a node that was wiped by hand, and so still has its vote. The command is then not
+    # marked as `automatic`, which `doctor --fix` would run.
+    has_certainly_lost_vote = status.is_older_copy or not status.may_be_wiped
     return Advice(readmit.automatic() if has_certainly_lost_vote else readmit)
 
 

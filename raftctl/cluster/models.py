@@ -11,6 +11,7 @@ from __future__ import annotations
 import msgspec
 
 from raft_engine.common import status_reply
+from raft_engine.common.copy_recovery import RECOVERS
 from raft_engine.common.entry_waits import own_position
 from raft_engine.common.key_groups import KeyGroup
 from raft_engine.common.replies import (
@@ -193,6 +194,11 @@ class NodeStatus(status_reply.Status, frozen=True, kw_only=True, omit_defaults=F
         later boot of it.
         """
         return self.has_alarm("older_copy")
+
+    @property
+    def may_be_wiped(self) -> bool:
+        """Whether the node recovers from a wipe, which has kept its vote. A copy recovers too, but may have lost a vote."""
+        return self.recovering is not None and self.recovering.reason != RECOVERS
 
     @property
     def data_elsewhere(self) -> Alarm | None:

@@ -7,8 +7,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from raft_engine.common.copy_recovery import RECOVERS
 from raft_engine.core.commands import SaveHardState
-from raft_engine.core.copy_confirmation import RECOVERS, judge, others_to_tell, voters_to_ask
+from raft_engine.core.copy_confirmation import judge, others_to_tell, voters_to_ask
 from raft_engine.core.events import CopyConfirmed, Excluded
 from raft_engine.types.bootstrap import Recollection
 from raft_engine.types.hard_state import HardState, Recovery

@@ -9,7 +9,7 @@ import shutil
 
 import pytest
 
-from raft_engine.core.copy_confirmation import RECOVERS
+from raft_engine.common.copy_recovery import RECOVERS
 from raft_engine.errors import Refused
 from raft_engine.lifecycle.member import Member
 from raft_engine.storage.directory.data_dir import DataDir

@@ -59,6 +59,13 @@ def test_an_empty_directory_or_an_older_copy_is_rebuilt(cluster, raftctl, fault)
     assert commands(raftctl(FIX)) == ["rejoin-node 3"]
 
 
+@pytest.mark.parametrize(("reason", "fixes"), [("its data directory was copied", ["rejoin-node 3"]), ("wiped", [])])
+def test_a_recovering_node_that_lost_entries_is_rebuilt_only_if_it_is_a_copy(cluster, raftctl, reason, fixes):
+    cluster.target(3).update(state="reverted")
+    cluster.nodes[3]["recovering"] = {"until": cluster.nodes[3]["last_log"], "reason": reason}
+    assert commands(raftctl("doctor --fix --dry-run -o json", code=10)) == fixes
+
+
 def test_a_healthy_cluster_is_left_alone(cluster, raftctl):
     assert "Nothing needs a fix." in raftctl("doctor --fix").out
     assert cluster.mutations == []
