@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.config import Config
+from raft_engine.errors import ConfigError
 from raft_engine.management.protocol.access import host_name
 from raft_engine.server.node_config import (
     SCRUB_INTERVAL_S,
@@ -109,6 +110,8 @@ def _tls_settings(given: Arguments, base: Path) -> TlsSettings | None:
     """Read the argument `tls` as if it were the table `[tls]` of node.toml, in which paths are strings."""
     if given.tls is None:
         return None
+    if not isinstance(given.tls, Mapping):
+        raise ConfigError(f'tls must be like {{"cert": …, "key": …, "ca": …}}, not a {type(given.tls).__name__}')
     table = {name: str(value) if isinstance(value, Path) else value for name, value in given.tls.items()}
     return read_tls({"tls": table}, base, given.cluster)
 

@@ -66,6 +66,7 @@ async def test_members_speak_tls_and_forward_writes_over_it(tmp_path):
         ({"tls": {"cert": "x", "key": "x", "ca": "x"}}, r"has all permissions; .* pass tokens="),
         ({"insecure_allow_plaintext": True}, "insecure_allow_anyone=True"),
         ({"insecure_allow_anyone": True}, "insecure_allow_plaintext=True"),
+        ({"tls": True}, "tls must be like .* not a bool"),
         ({"tls": {"cert": "x"}}, r"tls\.key is missing"),
         ({"tls": {"cert": "x", "key": "x", "ca": "x"}, "insecure_allow_anyone": True}, "x cannot be read: No such file"),
     ],
