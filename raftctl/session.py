@@ -622,7 +622,8 @@ def no_answer_error(observed: Observation) -> CtlError:
         if node.error
     ]
     hint: Hint = next((error.hint for error in errors if error.code == code), "")
-    if not observed.is_etcd:
+    names_missing_right = code == "forbidden" and bool(hint)
+    if not observed.is_etcd and not names_missing_right:
         hint = _HINTS_OF_REFUSALS.get(code, hint)
     return CtlError(code, "; ".join(dict.fromkeys(details)), hint=hint)
 

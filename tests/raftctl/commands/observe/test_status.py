@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from raftctl.commands.observe import status as command
-from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, timeout_of
+from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, problem, timeout_of
 from tests.raftctl.killing import Clock
 from tests.raftctl.polls import BLANK
 
@@ -272,6 +272,13 @@ def test_what_a_node_says_cannot_steer_the_terminal(cluster, raftctl):
     cluster.nodes[1]["alarms"] = [{"code": "c", "detail": "\x1b[2Jgone\x07", "hint": "", "node": None}]
     for form in ("table", "wide", "json"):
         assert "\x1b" not in raftctl(f"status -o {form}").out
+
+
+@pytest.mark.parametrize(("hint", "shown"), [("pass tokens= to open_raft", "open_raft"), ("", "--token-file")])
+def test_a_node_that_forbids_the_status_gives_the_hint_if_it_has_one(cluster, raftctl, hint, shown):
+    for node in cluster.nodes:
+        cluster.answers("/v1/status", problem(403, "forbidden", hint=hint), method="GET", node=node)
+    assert shown in raftctl("status -o json", code=12).error["hint"]
 
 
 def test_a_token_goes_with_every_request(cluster, raftctl, tmp_path):
