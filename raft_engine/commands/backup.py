@@ -62,7 +62,7 @@ def run(options: argparse.Namespace) -> int:
         raise NoSuchDirectory("the directory of the backup file does not exist", path=str(place))
     holder = holder_of(directory)
     if holder is not None:
-        hint = "stop the node first, or save its data with: raftctl backup save FILE --stale --node N"
+        hint = "stop the node first; if it is a member, you can also save its data with: raftctl backup save FILE --stale --node N"
         raise DirectoryLocked(f"process {holder} has this data directory open", path=str(directory), hint=hint)
     with disk_errors("saving a backup", Path(options.file)):
         saved = save_offline(directory, Path(options.file), skip_damaged=options.skip_damaged)

@@ -203,6 +203,7 @@ async def test_a_removed_node_serves_no_data_until_it_is_added_again(cluster):
     await cluster.remove_3()
     await until(lambda: cluster.nodes[3].is_removed)
     assert await statuses_of_reads(cluster, backup_id) == {503}
+    assert "was removed" in (await cluster.ask("GET", 3, "/v1/kv/a")).json()["detail"]
     await cluster.add_3()
     await until(lambda: not cluster.nodes[3].is_removed)
     assert await cluster.status_for_bob(3) == 200

@@ -13,12 +13,12 @@ from raft_engine.management.http.fast_replies import Replies
 from raft_engine.management.http.fast_requests import LEASE, LINEARIZABLE, STALE, Request
 from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
 from raft_engine.management.protocol.access import Role
-from raft_engine.management.protocol.problems import ProblemError, as_problem, left_unanswered, refusal_problem, unreadable
+from raft_engine.management.protocol.problems import ProblemError, as_problem, left_unanswered, refusal_problem
 from raft_engine.management.protocol.request_response import (
     DEFAULT_WAIT_S,
 )
 from raft_engine.management.request_state import STATE_KEY, RequestState
-from raft_engine.management.routes.kv_replies import check_has_data, write_timed_out
+from raft_engine.management.routes.kv_replies import check_has_data, refused_read, write_timed_out
 from raft_engine.management.write_routing import FORWARD, route_write
 from raft_engine.store_access.forwarded_keys import KeyForwarder, needs_leader
 from raft_engine.store_access.reserve import Reserve
@@ -214,7 +214,7 @@ class Slot:
             if self.request.query.consistency == LINEARIZABLE and is_interrupted(outcome):
                 self.task = asyncio.create_task(self._repeat_read())
             else:
-                self._reply(self.replies.encode_problem("GET", unreadable(outcome)))
+                self._reply(self.replies.encode_problem("GET", refused_read(self.replies.context.node, outcome)))
             return
         store = self.replies.context.node.store
         if store.is_slow and not store.is_cached(self.key):

@@ -56,7 +56,7 @@ from raft_engine.management.leader_changes import is_interrupted, read_timed_out
 from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.conditions import Preconditions, check_untagged, read_preconditions
-from raft_engine.management.protocol.problems import ProblemError, malformed, refusal_problem, unreadable
+from raft_engine.management.protocol.problems import ProblemError, malformed, refusal_problem
 from raft_engine.management.protocol.request_response import (
     DEFAULT_WAIT_S,
     JSON,
@@ -90,6 +90,7 @@ from raft_engine.management.routes.kv_replies import (
     found_reply,
     packed_page,
     page,
+    refused_read,
     write_timed_out,
     written_reply,
 )
@@ -589,7 +590,7 @@ class KeyValueRoutes:
         if not lease and is_interrupted(outcome):
             outcome = await repeat_read(raft, deadline - now())
         if isinstance(outcome, Refusal):
-            raise unreadable(outcome)
+            raise refused_read(self._context.node, outcome)
         if outcome is None:
             raise read_timed_out(timeout_s)
         assert isinstance(outcome, ReadOutcome), outcome

@@ -133,8 +133,17 @@ def check_not_removed(node: NodeControl) -> None:
         ProblemError: The node knows of its removal. The code is one on which every client tries another node.
     """
     if node.is_removed:
-        hint = "ask a member; once this node is stopped, `raft-engine backup` on its machine saves its data"
-        raise unreadable(Refusal(RefusalCode.RECOVERING, f"node {node.node_id} was removed from the cluster", hint=hint))
+        raise _removed(node)
+
+
+def refused_read(node: NodeControl, refusal: Refusal) -> ProblemError:
+    """Return the problem for a read that the engine has refused. The engine of a removed node only misses a leader."""
+    return _removed(node) if node.is_removed else unreadable(refusal)
+
+
+def _removed(node: NodeControl) -> ProblemError:
+    hint = "ask a member; once this node is stopped, `raft-engine backup` on its machine saves its data"
+    return unreadable(Refusal(RefusalCode.RECOVERING, f"node {node.node_id} was removed from the cluster", hint=hint))
 
 
 def condition_failed(result: ConditionFailed) -> ProblemError:
