@@ -12,6 +12,7 @@ from functools import partial
 from itertools import islice, takewhile
 
 from raft_engine.common.ttl_keys import RECORD_PREFIX
+from raft_engine.kv import scan_revisions
 from raft_engine.kv.expiring_rows import ExpiryPage, KeyRange, page_with_expiry
 from raft_engine.kv.sorted_keys import SortedKeys
 from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row, cut_to_page
@@ -102,6 +103,7 @@ class MemoryStore(KeyValueStore):
 
     def _scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         assert limit >= 1
+        scan_revisions.note(self.last_applied.index)
         from_prefix = after < prefix
         candidates = self._keys.following(prefix if from_prefix else after, inclusive=from_prefix)
         keys = list(islice(takewhile(lambda key: key.startswith(prefix), candidates), limit + 1))

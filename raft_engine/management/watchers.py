@@ -50,6 +50,7 @@ class Selection(NamedTuple):
 
     start: bytes
     is_prefix: bool
+    has_renewals: bool = False
 
     def has(self, key: bytes) -> bool:
         return is_listed(key, self.start) if self.is_prefix else key == self.start
@@ -191,7 +192,7 @@ class Feed:
         return [watch for group in (*self._by_key.values(), *self._by_prefix.values()) for watch in group]
 
     def _remove(self, watch: Watch) -> None:
-        start, is_prefix = watch.selection
+        start, is_prefix, _has_renewals = watch.selection
         watches = self._by_prefix if is_prefix else self._by_key
         watches[start].remove(watch)
         if watches[start]:

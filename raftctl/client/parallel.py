@@ -38,7 +38,7 @@ class ParallelCalls(Generic[T, R]):
     def add(self, items: Sequence[T]) -> None:
         self._waiting.extend(items)
         if len(items) > 1 or self._running:  # a single call is left to `next`, which may make it without a thread
-            self.start_waiting_calls()
+            self._start_waiting_calls()
 
     def next(self, within_s: float | None = None) -> tuple[T, R] | None:
         """Return an item and its result. Return None if no call is left, or if no call finished within `within_s`.
@@ -48,7 +48,7 @@ class ParallelCalls(Generic[T, R]):
         if within_s is None and not self._running and len(self._waiting) == 1:
             item = self._waiting.popleft()
             return item, self._ask(item)
-        self.start_waiting_calls()
+        self._start_waiting_calls()
         if not self._running:
             return None
         try:
@@ -56,12 +56,12 @@ class ParallelCalls(Generic[T, R]):
         except queue.Empty:
             return None
         self._running -= 1
-        self.start_waiting_calls()
+        self._start_waiting_calls()
         if isinstance(outcome, BaseException):
             raise outcome
         return outcome
 
-    def start_waiting_calls(self) -> None:
+    def _start_waiting_calls(self) -> None:
         """Start the calls in threads now, even a single one that would be left to `next`."""
         while self._waiting and self._running < AT_ONCE_MAX:
             self._running += 1

@@ -331,7 +331,7 @@ class Value(msgspec.Struct, frozen=True):
 
 
 class KeyChange(msgspec.Struct, frozen=True):
-    """A `put` or a `delete` of a key. If `key_base64` is set, it has the key's bytes, and `key` does not count.
+    """A `put`, a `delete` or a `renew` of a key. If `key_base64` is set, it has the key's bytes, and `key` does not count.
 
     Attributes:
         is_listed: Whether the key comes from the list with which a watch begins.
@@ -343,6 +343,7 @@ class KeyChange(msgspec.Struct, frozen=True):
     value_base64: bytes | None = None
     key_base64: bytes | None = None
     is_listed: bool = False
+    ttl_ms: int | None = None
 
     @property
     def key_bytes(self) -> bytes:
@@ -366,7 +367,7 @@ class KeyPage(msgspec.Struct, frozen=True):
     """One page of a list. The page has `rows` (key, value, revision), `keys`, a `count` or the `usage`, as requested.
 
     `next` is the key after which to continue, or None if there are no more keys. The page reflects at
-    least the entries up to `applied`.
+    least the entries up to `applied`, and no later one if it is `exact`.
 
     On request, a page of rows also says which keys have a ttl (`expiring`), and whether the credential is `limited` to
     prefixes.
@@ -377,6 +378,7 @@ class KeyPage(msgspec.Struct, frozen=True):
     count: int = 0
     next: bytes | None = None
     applied: int = 0
+    exact: bool | None = None
     expiring: list[ExpiringKey] | None = None
     limited: bool = False
     usage: list[KeyGroup] = []

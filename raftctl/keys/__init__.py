@@ -27,10 +27,12 @@ if TYPE_CHECKING:
     from raftctl.keys.blocks import Lock
     from raftctl.keys.errors import Unavailable
     from raftctl.keys.following import Change, Update, Updates
+    from raftctl.keys.items import AsyncItems, Items
     from raftctl.keys.values import Check, Delete, Item, Put
 
 __all__ = [
     "AccessDenied",
+    "AsyncItems",
     "AsyncKeys",
     "AsyncLock",
     "Change",
@@ -39,6 +41,7 @@ __all__ = [
     "Delete",
     "ForwardToLeader",
     "Item",
+    "Items",
     "Keys",
     "Lock",
     "LockBusy",

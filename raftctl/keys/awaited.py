@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Self
 
 from msgspec import UNSET, UnsetType
@@ -15,8 +16,9 @@ from raftctl.keys.batches import encode_batch
 from raftctl.keys.blocks import AsyncBlock, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Update
+from raftctl.keys.items import AsyncItems, new_listing
 from raftctl.keys.retries import Call
-from raftctl.keys.slots import acquire_slot, read_pages
+from raftctl.keys.slots import acquire_slot
 from raftctl.keys.tasks import AsyncioDriver
 from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds
 
@@ -159,16 +161,16 @@ class AsyncKeys(BaseKeys):
         """
         return AsyncBlock("lock", locked(self._store, as_bytes(key), ttl_s, wait_s))
 
-    async def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> AsyncIterator[Item]:
-        """Yield the keys that begin with a prefix, in the order of their bytes.
+    def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> AsyncItems:
+        """Return an iterator over the keys that begin with a prefix, in the order of their bytes.
 
-        A long list is read in pages, so it is not of one moment.
+        All items are of one moment, whose revision the iterator names. A long list waits in a private temporary file.
 
         Args:
             prefix: The beginning of the keys.
-            timeout_s: Replaces the client's timeout, which applies to each page.
+            timeout_s: Replaces the client's timeout, which applies to each request.
+
+        Raises:
+            Unavailable: The first step could not have the keys at one moment.
         """
-        with public_errors(is_read=True):
-            async for page in read_pages(self._store, as_bytes(prefix, "prefix"), self._call(timeout_s)):
-                for key, value, revision in page.rows:
-                    yield Item(as_text(key), value, revision)
+        return AsyncItems(new_listing(self._store, as_bytes(prefix, "prefix"), partial(self._call, timeout_s)), self._store)

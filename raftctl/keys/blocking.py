@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Self
 
 from msgspec import UNSET, UnsetType
@@ -15,9 +16,10 @@ from raftctl.keys.batches import encode_batch
 from raftctl.keys.blocks import AsyncBlock, Lock, locked, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Updates
+from raftctl.keys.items import Items, new_listing
 from raftctl.keys.retries import Call
-from raftctl.keys.slots import acquire_slot, read_pages
-from raftctl.keys.threads import ThreadDriver, entered, iterate, run
+from raftctl.keys.slots import acquire_slot
+from raftctl.keys.threads import ThreadDriver, entered, run
 from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text, check_seconds
 
 
@@ -186,16 +188,16 @@ class Keys(BaseKeys):
         block = locked(self._store, as_bytes(key), ttl_s, wait_s, Lock, caller=threading.get_ident)
         return entered(AsyncBlock("lock", block))
 
-    def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> Iterator[Item]:
-        """Yield the keys that begin with a prefix, in the order of their bytes.
+    def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> Items:
+        """Return an iterator over the keys that begin with a prefix, in the order of their bytes.
 
-        A long list is read in pages, so it is not of one moment.
+        All items are of one moment, whose revision the iterator names. A long list waits in a private temporary file.
 
         Args:
             prefix: The beginning of the keys.
-            timeout_s: Replaces the client's timeout, which applies to each page.
+            timeout_s: Replaces the client's timeout, which applies to each request.
+
+        Raises:
+            Unavailable: The first step could not have the keys at one moment.
         """
-        with public_errors(is_read=True):
-            for page in iterate(read_pages(self._store, as_bytes(prefix, "prefix"), self._call(timeout_s))):
-                for key, value, revision in page.rows:
-                    yield Item(as_text(key), value, revision)
+        return Items(new_listing(self._store, as_bytes(prefix, "prefix"), partial(self._call, timeout_s)))

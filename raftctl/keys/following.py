@@ -1,14 +1,11 @@
-"""Keeps a copy of the keys with a prefix, and lists them again when changes were missed.
-
-The pages of a list are from different moments. So the changes up to the present are applied after each page, which makes
-the copy that of one revision. It also keeps the cursor within the changes that the nodes still have.
-"""
+"""Keeps a copy of the keys with a prefix, and lists them again when changes were missed."""
 
 from __future__ import annotations
 
 import logging
 import threading
 from collections.abc import Iterable
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, Self
 
@@ -18,6 +15,7 @@ from raftctl.error_codes import Trait
 from raftctl.errors import CtlError
 from raftctl.keys.cursor import Cursor
 from raftctl.keys.errors import public_errors
+from raftctl.keys.listing import rows_to_follow
 from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
 from raftctl.keys.threads import run
@@ -114,11 +112,10 @@ class Follower:
 
     async def _list(self, cursor: Cursor) -> Update:
         self._values = {}
-        async for rows in cursor.listing():
-            self._values.update((as_text(key), value) for key, value, _revision in rows)
-            present = await cursor.present_revision()
-            while cursor.revision < present:
-                self._apply(await cursor.advance(wait_s=0.0))
+        async with aclosing(rows_to_follow(self._store, cursor)) as pages:
+            async for rows in pages:
+                self._values.update((as_text(key), value) for key, value, _revision in rows)
+                await self._store.driver.sleep(0)
         update = Update(dict(self._values), cursor.revision, started_over=self._has_begun)
         self._cursor = cursor
         self._has_begun = True

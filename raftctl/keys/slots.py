@@ -8,15 +8,13 @@ can cost a lock, or keep it from the next holder.
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Final
 
-from raftctl.cluster.models import KeyPage
 from raftctl.errors import CtlError
 from raftctl.keys.driver import Driver
 from raftctl.keys.retries import Call
-from raftctl.keys.store import Store
 
 _WAIT_SHARE: Final = 0.9
 """The share of its time that a call may wait. A write that is sent later might end with an unknown outcome."""
@@ -46,14 +44,3 @@ async def acquire_slot(driver: Driver, call: Call, queue: str = "calls") -> Asyn
     finally:
         semaphore.release(granted)
         call.left_s = math.inf  # the call may be used again
-
-
-async def read_pages(store: Store, prefix: bytes, call: Call) -> AsyncGenerator[KeyPage, None]:
-    """Yield the pages of a list. No slot is held between two pages, because the caller may make other calls there."""
-    async with aclosing(store.pages(prefix, call)) as pages:
-        while True:
-            async with acquire_slot(store.driver, call):
-                page = await anext(pages)
-            yield page
-            if page.next is None:
-                return

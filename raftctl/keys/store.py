@@ -6,7 +6,7 @@ Source: docs/clients.md.
 from __future__ import annotations
 
 import copy
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import Callable
 from dataclasses import replace
 from http import HTTPStatus
 from urllib.parse import urlencode
@@ -36,6 +36,7 @@ class Store:
         self._caller = caller
         self.driver = caller.driver
         self.timeout_s = timeout_s
+        self.page_keys = PAGE_KEYS
 
     @property
     def urls(self) -> list[str]:
@@ -123,23 +124,20 @@ class Store:
         return await self._caller.ask(Request("GET", _path(key), has_changed, headers, wait_s=wait_s), call)
 
     async def changes(
-        self, start: bytes, call: Call, *, is_prefix: bool, after: int | None, wait_s: float = 0.0
+        self, start: bytes, call: Call, *, is_prefix: bool, after: int | None, wait_s: float = 0.0, renewals: bool = False
     ) -> ChangeList:
         """Return the changes of a key or a prefix, or none, perhaps early. Without `after`, return only the revision."""
         query: dict[str, object] = {"prefix" if is_prefix else "key": start}
         if after is not None:
             query["after_revision"] = after
+        if renewals:
+            query["renewals"] = "true"
         return await self._caller.ask(Request("GET", f"/v1/changes?{urlencode(query)}", _changes, wait_s=wait_s), call)
 
-    async def pages(self, prefix: bytes, call: Call) -> AsyncGenerator[KeyPage, None]:
-        """Yield the rows with a prefix in order, all from one cluster. Each page gets the call's whole time."""
-        after: bytes | None = b""
-        while after is not None:
-            path = f"{list_path(prefix, after, 'linearizable')}&limit={PAGE_KEYS}&packed=rows"
-            page = await self._caller.ask(Request("GET", path, _page), call)
-            call.cluster = call.cluster or call.answered_by
-            after = page.next
-            yield page
+    async def page(self, prefix: bytes, after: bytes, size: int, call: Call) -> KeyPage:
+        """Return the first rows with a prefix that follow a key."""
+        path = f"{list_path(prefix, after, 'linearizable')}&limit={size}&packed=rows"
+        return await self._caller.ask(Request("GET", path, _page), call)
 
 
 def _path(key: bytes) -> str:

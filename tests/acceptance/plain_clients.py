@@ -1,7 +1,7 @@
 """Clients of the key-value store that know only HTTP and docs/clients.md, and record what they are told.
 
 The page has a table of statuses for writes, and one for reads. The column "For" says which requests may get a
-status, and the column "Written" says what the status means for the history.
+status, and the column "Written" says what the status means for the history. Only the listings of several pages use `Keys`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
 from raft_engine.testing.sim.linearizability import ABSENT, Operation, check
+from raftctl.keys import Keys, Unavailable
 from tests.polling import DEADLINE_S
 from tests.samples import sections
 
@@ -26,6 +27,7 @@ PAUSE_S: Final = 0.05
 """The pause between the requests of one client, which leaves the processors to the nodes."""
 REQUESTS_PER_KEY: Final = 150
 """All clients use one key at a time, and then move on, because the checker's work grows quickly with a key's history."""
+SPREAD: Final = 3
 
 ANY_WRITE: Final = "any write"
 NOT_FORWARDED: Final = "a write that is not forwarded"
@@ -93,6 +95,8 @@ class Client:
         self._name = f"{kind}-{node_id}"
         self._numbers = itertools.count()
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)
+        self._keys = Keys(f"http://127.0.0.1:{port}", timeout_s=3)
+        self._keys._store.page_keys = 1
 
     @property
     def needs_leader(self) -> bool:
@@ -100,7 +104,7 @@ class Client:
         return self.kind == "lease_read" or (self.kind == "put" and not self._forwards_by_setting)
 
     def run(self, stop: threading.Event) -> None:
-        with closing(self._connection):
+        with closing(self._connection), self._keys:
             while not stop.wait(PAUSE_S):
                 try:
                     getattr(self, self.kind)(self._clients.next_key())
@@ -139,6 +143,14 @@ class Client:
     def batch(self, key: str) -> None:
         write = self._begin_write("put", key)
         body = json.dumps({"ops": [{"op": "put", "key": key, "value_base64": base64.b64encode(write.argument).decode()}]})
+        path = "/v1/kv?forward=proxy&timeout=3s"
+        self._end_write(write, self._send([ANY_WRITE], "POST", path, body.encode(), content_type="application/json"))
+
+    def spread(self, key: str) -> None:
+        """Write one value to several keys in a batch. Together, they are one more register."""
+        write = self._begin_write("put", f"spread/{key}/")
+        value = base64.b64encode(write.argument).decode()
+        body = json.dumps({"ops": [{"op": "put", "key": f"{write.key}{n}", "value_base64": value} for n in range(SPREAD)]})
         path = "/v1/kv?forward=proxy&timeout=3s"
         self._end_write(write, self._send([ANY_WRITE], "POST", path, body.encode(), content_type="application/json"))
 
@@ -200,6 +212,17 @@ class Client:
             items = json.loads(reply.body)["items"]
             self._answered(read, base64.b64decode(items[0]["value_base64"]) if items else ABSENT)
 
+    def long_listing(self, key: str) -> None:
+        """Read the register of `spread` through the Python client, with a page for each key."""
+        read = Operation(self._name, "get", f"spread/{key}/", time.monotonic())
+        try:
+            values = [item.value for item in self._keys.list(f"spread/{key}/")]
+        except Unavailable:
+            return
+        assert values in ([], values[:1] * SPREAD), f"a listing has a part of a batch: {values}"
+        self.served_at = read.called
+        self._answered(read, values[0] if values else ABSENT)
+
     def stale_read(self, key: str) -> None:
         reply = self._send([ANY_READ, ONE_KEY], "GET", f"/v1/kv/{key}?consistency=stale")
         if reply.status == 200:
@@ -224,7 +247,7 @@ class Clients:
         self._clients = [
             Client(self, node_id, port, kind, forwards_by_setting=node_id in forwarding)
             for node_id, port in ports.items()
-            for kind in ("put", "batch", "swap", "read", "listing", "lease_read", "stale_read")
+            for kind in ("put", "batch", "spread", "swap", "read", "listing", "long_listing", "lease_read", "stale_read")
         ]
         self._threads = [threading.Thread(target=client.run, args=(self._stop,), daemon=True) for client in self._clients]
 

@@ -12,6 +12,7 @@ import pytest
 from raft_engine.common.ttl_keys import FLAG_KEY, record_key
 from raft_engine.kv import recent
 from raft_engine.kv.commands import Check, Condition, Delete, Put, encode_delete, encode_operations, encode_put
+from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.recent import ChangeWindow
 from raft_engine.management import admission, revocation, watchers
@@ -122,6 +123,20 @@ async def test_of_several_operations_on_a_key_only_the_last_is_a_change(client, 
 async def test_the_notes_about_expiring_keys_are_omitted(client, write):
     write(encode_operations([Put(b"k", b""), Put(FLAG_KEY, b""), Put(record_key(b"k"), b"{}"), Put(b"raftctl/lock", b"")]))
     assert brief(await client.get("/v1/changes?after_revision=12")) == ([("put", "k", 13), ("put", "raftctl/lock", 13)], 13)
+
+
+async def test_a_put_has_its_ttl_and_a_renewal_appears_on_request(client, write):
+    write(encode_renewal(b"k", write(encode_expiring_put(b"k", b"v", 5000)), 7000))
+    write(encode_renewal(b"other", write(encode_put(b"other", b"v")), 7000))
+    write(encode_put(b"k", b"v"))
+    for query, expected in [("", []), ("&renewals=true", [("renew", 7000)])]:
+        changes = (await client.get(f"/v1/changes?key=k&after_revision=12{query}")).json()["changes"]
+        assert [("put", 5000), *expected, ("put", None)] == [(change["op"], change.get("ttl_ms")) for change in changes]
+
+
+@pytest.mark.parametrize("query", ["renewals=yes", "renewals=true&wait=1s"])
+async def test_renewals_are_not_waited_for(client, query):
+    assert 400 == (await client.get(f"/v1/changes?after_revision=12&{query}")).status_code
 
 
 async def test_a_reply_ends_at_its_limit_but_never_inside_a_batch(client, write):

@@ -481,7 +481,7 @@ async def test_a_packed_list_has_only_what_was_asked_for(client, packed, body):
     for key in ("a", "b/1", "b/2"):
         await put(client, key, b"value")
     reply = await client.get("/v1/kv", params={"prefix": "b/", "limit": "1", "packed": packed})
-    assert body | {"applied": 15} == msgspec.msgpack.decode(reply.content)
+    assert body | {"applied": 15, "exact": True} == msgspec.msgpack.decode(reply.content)
 
 
 async def test_a_packed_page_ends_at_four_mebibytes(client):

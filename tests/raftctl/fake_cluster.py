@@ -489,7 +489,7 @@ class FakeCluster:
             query = {
                 name: value.encode("latin-1") for name, value in parse_qsl(request.url.query.decode(), encoding="latin-1")
             }
-            return self._delete_prefix(query) if request.method == "DELETE" else packed(self._page(query))
+            return self._delete_prefix(query) if request.method == "DELETE" else packed(self._page(query) | {"exact": True})
         value, revision = self.keys.get(key, (b"", 0))
         if request.method == "GET":
             if not revision:

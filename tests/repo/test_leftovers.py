@@ -9,6 +9,16 @@ from tests.repo.tree import ROOT
 # Each row has a file, the text in it that marks the leftover, and the reason.
 LEFTOVERS = [
     (
+        "raftctl/keys/listing.py",
+        "_read_unknown_ttls",
+        "The changes of 0.9.0 have no ttls and no renewals.",
+    ),
+    (
+        "raftctl/keys/listing.py",
+        "is_followed",
+        "A page of 0.9.0 does not name its exact revision.",
+    ),
+    (
         "raft_engine/recipes/locks.py",
         "READS_GRANTS",
         "A member of 0.9.0 passes a lock to a waiter without a further request only if the waiter's name ends with this letter.",

@@ -40,6 +40,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from raft_engine.common.system.durable import blocks_read
 from raft_engine.errors import Damaged, Panicked, RaftError, Stopped, StorageFailed
+from raft_engine.kv import scan_revisions
 from raft_engine.kv.commands import Command, Result, WireOperation
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk import layer_writer
@@ -90,6 +91,8 @@ SLOW_READ_S: Final = 0.005
 """A read that takes longer than this may have waited for the disk. If the page is in memory,
 reading a key takes a hundredth of this time.
 """
+_BATCH_WAIT_S: Final = 0.1
+"""How long a scan that names its revision waits for the end of a batch, which a slow disk may hold up."""
 QUICK_READS: Final = 1000
 """After this many fast reads in a row, the disk no longer counts as slow."""
 FEW_CHANGES: Final = changes_that_fit(1024**3)
@@ -558,9 +561,14 @@ class DiskStore(KeyValueStore, SendsFile):
         start = max(prefix, after + b"\0")  # appending a zero byte gives the smallest key that follows `after`
         while True:
             self._writer.check_open()
-            changes_upto = self.last_applied  # read before the layers, so that they reach at least this entry
-            contents = self._writer.now
-            layers = _waiting_layers(contents)
+            is_between_batches = scan_revisions.are_collected() and self._gate.acquire(timeout=_BATCH_WAIT_S)
+            try:
+                changes_upto = self.last_applied  # read before the layers, so that they reach at least this entry
+                contents = self._writer.now
+                layers = _waiting_layers(contents)
+            finally:
+                if is_between_batches:
+                    self._gate.release()
             changes = changes_from(layers, start, prefix)
             try:
                 with (
@@ -569,6 +577,7 @@ class DiskStore(KeyValueStore, SendsFile):
                 ):
                     if stored_upto > changes_upto:
                         continue  # a commit has overtaken the collected changes
+                    scan_revisions.note(changes_upto.index if is_between_batches else None)
                     return read(span)
             except Closed:
                 self._raise_unless_replaced(contents.database)

@@ -385,14 +385,16 @@ class KeyValueList(msgspec.Struct, frozen=True):
 
 class Change(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A write or a deletion of one key. Only a `put` has `value_base64`. The changes of one atomic batch have the same
-    `revision`. If the key is not UTF-8, `key_base64` has it, and `key` is only an approximation.
+    `revision`. If the key is not UTF-8, `key_base64` has it, and `key` is only an approximation. A `put` of an
+    expiring key has `ttl_ms`. So does a `renew`, which appears only with `renewals=true`, and leaves the key's revision as it is.
     """
 
-    op: Literal["put", "delete"]
+    op: Literal["put", "delete", "renew"]
     key: str
     value_base64: bytes | None = None
     revision: int
     key_base64: bytes | None = None
+    ttl_ms: int | None = None
 
 
 class ChangeList(msgspec.Struct, frozen=True):

@@ -62,15 +62,21 @@ def selection_of(query: dict[str, bytes], key: bytes, prefix: bytes) -> Selectio
     """Return the keys that a request for changes names. `key` and `prefix` are the decoded parameters.
 
     Raises:
-        ProblemError: The request has both parameters, or an empty key.
+        ProblemError: The request has both parameters, or an empty key, or would wait for renewals.
     """
+    renewals = query.get("renewals", b"false")
+    if renewals not in {b"true", b"false"}:
+        raise malformed("renewals must be true or false")
+    has_renewals = renewals == b"true"
+    if has_renewals and wait_of(query):
+        raise malformed("a renewal ends no wait", "leave out either renewals or wait")
     if "key" not in query and "key_base64" not in query:
-        return Selection(prefix, is_prefix=True)
+        return Selection(prefix, is_prefix=True, has_renewals=has_renewals)
     if "prefix" in query or "prefix_base64" in query:
         raise malformed("give either key or prefix")
     if not key:
         raise malformed("the key is empty", "to follow all keys, leave out key and prefix")
-    return Selection(key, is_prefix=False)
+    return Selection(key, is_prefix=False, has_renewals=has_renewals)
 
 
 class ChangeRoutes:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.ttl_keys import is_ttl_bookkeeping
+from raft_engine.common.ttl_keys import RECORD_PREFIX, is_ttl_bookkeeping, record_of
 from raft_engine.kv.commands import PUT, WireOperation
 from raft_engine.kv.recent import ChangeWindow, changes_in
 from raft_engine.management.protocol import schema
@@ -77,17 +77,27 @@ def _memory_of(selection: Selection, encoded: Encoded) -> int:
 
 
 def _encode(selection: Selection, revision: int, record: bytes) -> Encoded:
-    objects = []
+    operations = changes_in(record)
+    ttls = [ttl for one in operations if one.key.startswith(RECORD_PREFIX) and (ttl := record_of(one.key, one.value))]
+    ttls_of_puts = {ttl.key: ttl.ttl_ms for ttl in ttls if not ttl.revision}
+    changes = []
     size_bytes = 0
-    for operation in changes_in(record):
+    for operation in operations:
         if selection.has(operation.key) and not is_ttl_bookkeeping(operation.key):
-            objects.append(msgspec.json.encode(_change(operation, revision)))
+            changes.append(_change(operation, revision, ttls_of_puts.get(operation.key)))
             size_bytes += len(operation.key) + len(operation.value)
-    return Encoded(b",".join(objects), len(objects), size_bytes)
+    for ttl in ttls:
+        if selection.has_renewals and ttl.revision and selection.has(ttl.key):
+            text, exact = key_as_text(ttl.key)
+            changes.append(schema.Change(op="renew", key=text, revision=revision, key_base64=exact, ttl_ms=ttl.ttl_ms))
+            size_bytes += len(ttl.key)
+    return Encoded(b",".join(map(msgspec.json.encode, changes)), len(changes), size_bytes)
 
 
-def _change(operation: WireOperation, revision: int) -> schema.Change:
+def _change(operation: WireOperation, revision: int, ttl_ms: int | None) -> schema.Change:
     text, exact = key_as_text(operation.key)
-    if operation.kind == PUT:
-        return schema.Change(op="put", key=text, value_base64=operation.value, revision=revision, key_base64=exact)
-    return schema.Change(op="delete", key=text, revision=revision, key_base64=exact)
+    if operation.kind != PUT:
+        return schema.Change(op="delete", key=text, revision=revision, key_base64=exact)
+    return schema.Change(
+        op="put", key=text, value_base64=operation.value, revision=revision, key_base64=exact, ttl_ms=ttl_ms
+    )

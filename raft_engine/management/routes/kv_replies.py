@@ -10,6 +10,7 @@ import msgspec
 from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
 from raft_engine.common.system.pacer import Pacer
+from raft_engine.kv import scan_revisions
 from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.expiry import AgeClock
@@ -213,21 +214,25 @@ def packed_page(
     applied = store.last_applied
     listing = listing_of(store, prefix)
     body: dict[str, object] = {"applied": applied.index}
-    if content == b"count":
-        body["count"] = listing.count_with_prefix(prefix, after)
-    elif content == b"usage":
-        body["usage"], body["next"] = usage_page(listing, prefix, after, limit)
-    elif content == b"keys":
-        body["keys"], body["next"] = listing.scan_keys(prefix, after, limit)
-    elif expiry is not None:
-        body["rows"], body["next"], expiring = expiry.read(listing, prefix, after, limit)
-        body["expiring"] = [{"key": key, **fields} for key, fields in expiring.items()]
-        body["limited"] = is_limited
-    elif content == b"rows":
-        body["rows"], body["next"] = listing.scan_packed(prefix, after, limit)
-    else:  # b"revisions"
-        rows, body["next"] = listing.scan(prefix, after, limit)
-        body["rows"] = [(key, b"", revision) for key, _, revision in rows]
+    with scan_revisions.collecting() as revisions:
+        if content == b"count":
+            body["count"] = listing.count_with_prefix(prefix, after)
+        elif content == b"usage":
+            body["usage"], body["next"] = usage_page(listing, prefix, after, limit)
+        elif content == b"keys":
+            body["keys"], body["next"] = listing.scan_keys(prefix, after, limit)
+        elif expiry is not None:
+            body["rows"], body["next"], expiring = expiry.read(listing, prefix, after, limit)
+            body["expiring"] = [{"key": key, **fields} for key, fields in expiring.items()]
+            body["limited"] = is_limited
+        elif content == b"rows":
+            body["rows"], body["next"] = listing.scan_packed(prefix, after, limit)
+        else:  # b"revisions"
+            rows, body["next"] = listing.scan(prefix, after, limit)
+            body["rows"] = [(key, b"", revision) for key, _, revision in rows]
+    body["exact"] = len(revisions) == 1 and None not in revisions
+    if body["exact"]:
+        body["applied"] = revisions.pop()
     reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
     # A long listing must leave time for other clients, so `pause` sleeps if the node looks busy. But the listing's own
     # reads may make it look busy. So pause only if writes were applied meanwhile.

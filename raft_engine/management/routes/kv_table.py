@@ -19,7 +19,7 @@ WRITE_QUERY: Final = ("timeout", "forward", "expect")
 TTL_QUERY: Final = ("ttl", *WRITE_QUERY)
 READ_QUERY: Final = ("consistency", "timeout")
 GET_QUERY: Final = (*READ_QUERY, "wait")
-CHANGES_QUERY: Final = ("key", "prefix", "after_revision", "wait", "key_base64", "prefix_base64", "timeout")
+CHANGES_QUERY: Final = ("key", "prefix", "after_revision", "wait", "renewals", "key_base64", "prefix_base64", "timeout")
 LIST_QUERY: Final = ("prefix", "limit", "after", "prefix_base64", "after_base64", "packed", "expiry", *READ_QUERY)
 DELETE_QUERY: Final = ("prefix", "upto_revision", "after", "prefix_base64", "after_base64", "timeout", "forward")
 

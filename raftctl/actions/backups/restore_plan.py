@@ -47,9 +47,9 @@ from raft_engine.common.ttl_keys import RECORD_PREFIX, expiring_revisions, recor
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backups.backup_file import BackupFile, Row
 from raftctl.actions.backups.backup_history import History
-from raftctl.actions.keys.expiring_keys import pages_with_ttls
 from raftctl.actions.keys.held_locks import no_held_locks
 from raftctl.actions.keys.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys
+from raftctl.actions.keys.key_listing import listed, pages_of, read_named
 from raftctl.actions.keys.ttl_effects import TtlEffect, TtlEffects
 from raftctl.advice import FILE, Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding
@@ -200,6 +200,7 @@ class _Tally(msgspec.Struct):
         equal: Those of them that have the backup's value.
         holders: The holder of each of them that is a lock.
         with_ttl: What happens to the keys of `ttl_keys`.
+        revision: The revision at which the cluster had the compared keys.
     """
 
     keys: dict[Fate, Keys]
@@ -209,6 +210,7 @@ class _Tally(msgspec.Struct):
     equal: set[bytes] = set()
     holders: dict[bytes, LockHolder] = {}
     with_ttl: TtlEffects = msgspec.field(default_factory=TtlEffects)
+    revision: int | None = None
 
     def note_ttls(self, page: KeyPage) -> None:
         """Add a page of the cluster's keys to `ttl_keys` and `holders`."""
@@ -247,7 +249,7 @@ class Planner:
             findings=[*self._findings(effect.deleted), no_held_locks(tally.with_ttl.holders)],
             has_lasting_rules=True,
             steps=[*self._lines(tally.keys, Fate.ADDED, Fate.REPLACED, Fate.DELETED), *tally.with_ttl.lines, *remarks],
-            details=self._details(cluster, effect, tally.keys) | tally.with_ttl.json_fields,
+            details=self._details(cluster, effect, tally.keys) | tally.with_ttl.json_fields | {"revision": tally.revision},
             changes=changes,
             keys=tally.keys,
             with_ttl=tally.with_ttl,
@@ -386,17 +388,20 @@ class Planner:
         return [keys[fate].line(words[fate]) for fate in fates if keys[fate].count]
 
     def _present(self, tally: _Tally) -> Iterator[Row]:
-        """Yield the chosen keys as the cluster has them now, in order. Note the ttl of each in `tally` first."""
+        """Yield the chosen keys as the cluster has them at one revision, in order. Note the ttl of each in `tally` first."""
+        for page in self._present_pages(tally):
+            tally.note_ttls(page)
+            yield from map(Row._make, page.rows)
+
+    def _present_pages(self, tally: _Tally) -> Iterator[KeyPage]:
         request = self._request
-        if not request.only:
-            for page in pages_with_ttls(self._session, request.prefix):
-                tally.note_ttls(page)
-                yield from (row for row in map(Row._make, page.rows) if request.selects(row.key))
-        for key in filter(request.selects, sorted(request.only)):
-            page = next(pages_with_ttls(self._session, key, limit=1))  # a key is the first with its prefix
-            if page.rows and (row := Row._make(page.rows[0])).key == key:
-                tally.note_ttls(page)
-                yield row
+        if request.only:
+            pages, tally.revision = read_named(self._session, filter(request.selects, sorted(request.only)), "ttls")
+            yield from pages
+            return
+        with listed(self._session, request.prefix, "ttls", hides_own=True) as listing:
+            tally.revision = listing.revision
+            yield from pages_of(listing)
 
 
 def _note_ttl_effects(changes: Changes, tally: _Tally) -> None:

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from raftctl.actions.keys.expiring_keys import expiring_pages
+from raftctl.actions.keys.key_listing import listed, pages_of
 from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.checks.findings import Finding, apply_relevant_overrides, enforce, finding, unknown
 from raftctl.cluster.lock_holder import LockHolder, holder_in
@@ -43,10 +43,11 @@ def no_held_locks_below(session: Session, prefix: bytes, upto_revision: int) -> 
     """Return the rule for deleting the keys that have a prefix, and at most this revision."""
     holders: dict[bytes, LockHolder] = {}
     try:
-        for page in expiring_pages(session, prefix, timed=False):
-            for key, value, revision in page.rows:
-                if revision <= upto_revision and (holder := holder_in(value)):
-                    holders[key] = holder
+        with listed(session, prefix, "expiring") as listing:
+            for page in pages_of(listing):
+                for key, value, revision in page.rows:
+                    if revision <= upto_revision and (holder := holder_in(value)):
+                        holders[key] = holder
     except CtlError as error:
         return _unchecked(error)
     finally:

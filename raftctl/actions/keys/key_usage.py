@@ -36,7 +36,7 @@ def read_usage(session: Session, prefix: bytes = b"", consistency: str = "linear
 
 def _read_groups(session: Session, prefixes: Iterable[bytes], consistency: str) -> Iterator[KeyGroup]:
     for prefix in prefixes:
-        for page in pages(session, prefix, "usage", consistency=consistency, ahead=True):
+        for page in pages(session, prefix, "usage", consistency):
             yield from page.usage
 
 

@@ -14,6 +14,7 @@ from raftctl.cluster.models import KeyChange
 from raftctl.error_codes import Trait
 from raftctl.errors import CtlError
 from raftctl.keys.cursor import WAIT_S, Cursor
+from raftctl.keys.listing import rows_to_follow
 from raftctl.keys.retries import Call, is_other_server
 from raftctl.keys.threads import iterate, run
 from raftctl.keys.values import as_text
@@ -56,7 +57,7 @@ class KeyWatch:
 
     def _present_keys(self) -> Iterator[KeyChange]:
         with self._explaining(is_listing=True):
-            for rows in iterate(self._cursor.listing()):
+            for rows in iterate(rows_to_follow(self._store, self._cursor)):
                 for key, value, revision in rows:
                     yield KeyChange("put", "", revision, value, key, is_listed=True)
 
@@ -79,7 +80,12 @@ class KeyWatch:
                 message = f"no node has the changes after revision {self._cursor.revision}"
                 hint = Advice("to start over", self._again)
                 raise CtlError("changes_unavailable", message, reasons=reasons, hint=hint) from error
-            if error.meaning.is_lasting or is_other_server(error) or isinstance(error, DistrustError):
+            if (
+                error.meaning.has(Trait.GAP)
+                or error.meaning.is_lasting
+                or is_other_server(error)
+                or isinstance(error, DistrustError)
+            ):
                 raise
             message = "no node can report changes"
             if timeout_s := self._store.timeout_s:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import base64
-import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -13,10 +12,11 @@ from typing import Annotated
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
 from raftctl.actions.keys import held_locks
 from raftctl.actions.keys.coordination_support import requiring_coordination
-from raftctl.actions.keys.expiring_keys import expiring_pages, pages_with_ttls, with_ttl
+from raftctl.actions.keys.expiring_keys import with_ttl
 from raftctl.actions.keys.key_changes import OWN_PREFIX
 from raftctl.actions.keys.key_lines import VALUE_BYTES_MAX
-from raftctl.actions.keys.key_requests import count_keys, new_call, pages, read_key
+from raftctl.actions.keys.key_listing import Content, listed, pages_of, read_named
+from raftctl.actions.keys.key_requests import new_call, pages, read_key
 from raftctl.actions.keys.key_usage import read_usage
 from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
@@ -28,8 +28,9 @@ from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_bytes
 from raftctl.config.settings import Engine, OutputFormat
 from raftctl.deadline import timeout_means
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.keys.calls import ForgottenError
+from raftctl.keys.values import check_key
 from raftctl.output.render import Page
 from raftctl.output.tables import Column
 from raftctl.session import Session
@@ -37,8 +38,6 @@ from raftctl.text import printable, typed_bytes
 from raftctl.views.key_ttls import TTL_COLUMNS, ttl_cells, ttl_fields
 from raftctl.views.key_usage import usage_table
 
-_ON_TERMINAL = 1000
-"""The page size on a terminal. It is small, so that the first keys appear at once."""
 _TRY_FOR_S = 10.0
 """The default time for retries, which is long enough for an election and a slow disk. --timeout changes it."""
 _FORMATS_WITH_TTLS = frozenset({OutputFormat.WIDE, OutputFormat.JSON})
@@ -126,12 +125,44 @@ def _show_nothing_to_delete(session: Session, key: str) -> None:
 
 
 @timeout_means(_TRY_FOR_S)
-def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "linearizable") -> None:
+def get(
+    session: Session,
+    keys: Annotated[list[str], argument("KEY...")],
+    consistency: ConsistencyOption = "linearizable",
+) -> None:
     """Print a value. Piped output is byte-exact.
 
     With -o json, an expiring key also has its ttl, about how much of it is left, and a lock's holder.
+
+    Several keys are read at one revision, and are printed as by kv list. If some of them do not exist,
+    the others are printed, and the exit code is 13.
     """
     _check_consistency(consistency)
+    if len(keys) > 1:
+        _get_several(session, list(dict.fromkeys(keys)), consistency)
+    else:
+        _get_one(session, keys[0], consistency)
+
+
+def _get_several(session: Session, keys: list[str], consistency: str) -> None:
+    named = [check_key(typed_bytes(key)) for key in keys]
+    shows_ttls = session.settings.output in _FORMATS_WITH_TTLS
+    found, revision = read_named(session, named, _content(session), consistency=consistency, timed=shows_ttls)
+    missing = [key for key, page in zip(keys, found, strict=True) if not page.rows]
+    if missing:
+        session.exit_code = ExitCode.NOT_FOUND
+        session.output.warn(f"there is no key {', '.join(map(printable, missing))}", always=session.output.stderr_takes_text)
+    if revision is None:
+        _warn_of_several_moments(session)
+    page = KeyPage(
+        [row for one in found for row in one.rows],
+        expiring=[ttl for one in found for ttl in one.expiring or ()],
+        limited=any(one.limited for one in found),
+    )
+    _show_pages(session, [page], lambda: {"missing": missing, "revision": revision}, only_expiring=False)
+
+
+def _get_one(session: Session, key: str, consistency: str) -> None:
     try:
         found = session.engine.kv_get(typed_bytes(key), consistency=consistency, call=new_call(session))
     except CtlError as error:
@@ -163,7 +194,8 @@ def _data_with_ttl(session: Session, key: str, found: Value, consistency: str) -
 @timeout_means(_TRY_FOR_S, "How long to wait for each page of keys")
 def list_keys(
     session: Session,
-    prefix: Annotated[str, argument("[PREFIX]", "List only keys with this prefix.")] = "",
+    prefix: Annotated[str | None, argument("[PREFIX]", "List only keys with this prefix.")] = None,
+    prefix_option: Annotated[str | None, option("--prefix P", "The same as PREFIX.")] = None,
     limit: Annotated[int | None, option("--limit N", "Maximum number of keys; default: all.", min=1)] = None,
     count: Annotated[bool, option("--count", "Print only the number of keys.")] = False,
     consistency: ConsistencyOption = "linearizable",
@@ -171,71 +203,112 @@ def list_keys(
 ) -> None:
     """List keys and values, in byte order.
 
-    With -o name, no values are read. A long list is read in pages, so it is not a snapshot of one
-    moment. -o wide adds each ttl, and about how much of it is left. In JSON, a key with a ttl has
-    "expiring": true.
+    The list shows the keys at one revision, which its JSON names. With --consistency stale, a long list
+    is not of one moment. raftctl's own keys are listed only for a prefix that begins with raftctl.
+
+    With -o name, no values are read. -o wide adds each ttl, and about how much of it is left. In JSON,
+    a key with a ttl has "expiring": true.
     """
     _check_consistency(consistency)
     if count and limit is not None:
         raise usage("--count and --limit are mutually exclusive")
+    if prefix is not None and prefix_option is not None:
+        raise usage("give either PREFIX or --prefix")
+    prefix = prefix or prefix_option or ""
     if count:
-        number = (_count_expiring if expiring else count_keys)(session, typed_bytes(prefix), consistency)
-        session.output.show("kv-count", {"prefix": prefix, "count": number}, [str(number)], names=[number])
-        return
-    _show_keys(session, prefix, limit, consistency, only_expiring=expiring)
+        number, revision = _count(session, typed_bytes(prefix), consistency, only_expiring=expiring)
+        data = {"prefix": prefix, "count": number, "revision": revision}
+        session.output.show("kv-count", data, [str(number)], names=[number])
+    else:
+        _show_keys(session, prefix, limit, consistency, only_expiring=expiring)
 
 
-def _count_expiring(session: Session, prefix: bytes, consistency: str) -> int:
-    return sum(len(page.rows) for page in expiring_pages(session, prefix, None, consistency))
+def _hides_own_keys(prefix: bytes) -> bool:
+    """Return whether a prefix covers raftctl's own keys without asking for them."""
+    return OWN_PREFIX.startswith(prefix) and not prefix.startswith(OWN_PREFIX.rstrip(b"/"))
+
+
+def _count(session: Session, prefix: bytes, consistency: str, *, only_expiring: bool) -> tuple[int, int | None]:
+    """Return the number of keys and its revision. The node counts them, unless that takes reads that writes come between."""
+    hides_own = _hides_own_keys(prefix)
+    if not only_expiring:
+        total = next(pages(session, prefix, "count", consistency))
+        if not hides_own:
+            return total.count, total.applied if total.exact else None
+        own = next(pages(session, OWN_PREFIX, "count", consistency))
+        if total.exact and own.exact and total.applied == own.applied:
+            return total.count - own.count, total.applied
+    content: Content = "expiring" if only_expiring else "keys"
+    with listed(session, prefix, content, consistency=consistency, hides_own=hides_own) as listing:
+        if listing.revision is None:
+            _warn_of_several_moments(session)
+        return sum(len(page.rows) for page in pages_of(listing)), listing.revision
+
+
+def _warn_of_several_moments(session: Session) -> None:
+    warning = "with --consistency stale, these keys are not of one moment"
+    session.output.warn(warning, always=session.output.stderr_takes_text)
+
+
+def _content(session: Session) -> Content:
+    """Return what the output format shows. Names and the narrow table need no ttls."""
+    if session.settings.output is OutputFormat.NAME:
+        return "keys"
+    return "rows" if session.settings.output is OutputFormat.TABLE else "ttls"
 
 
 def _show_keys(session: Session, prefix: str, limit: int | None, consistency: str, *, only_expiring: bool) -> None:
-    """Print the keys with a prefix, each page as soon as it is read."""
+    with listed(
+        session,
+        typed_bytes(prefix),
+        "expiring" if only_expiring else _content(session),
+        limit=limit,
+        consistency=consistency,
+        timed=only_expiring or session.settings.output in _FORMATS_WITH_TTLS,
+        hides_own=_hides_own_keys(typed_bytes(prefix)),
+    ) as listing:
+        if listing.revision is None:
+            _warn_of_several_moments(session)
+
+        def pages_with_remarks() -> Iterator[KeyPage]:
+            key_count = 0
+            has_warned = False
+            for page in pages_of(listing):
+                key_count += len(page.rows)
+                if key_count == limit and not listing.is_complete and not has_warned:
+                    has_warned = True
+                    session.output.warn(f"only the first {limit} keys are shown (--limit)")
+                yield page
+            if not key_count and prefix.endswith("*"):
+                session.output.note("the prefix includes the *, because a prefix has no wildcards")
+
+        def ending() -> dict[str, object]:
+            return {"complete": listing.is_complete, "revision": listing.revision}
+
+        _show_pages(session, pages_with_remarks(), ending, only_expiring=only_expiring)
+
+
+def _show_pages(
+    session: Session, key_pages: Iterable[KeyPage], ending: Callable[[], dict[str, object]], *, only_expiring: bool
+) -> None:
+    """Print keys in the output format. `ending` returns the fields that the JSON document has besides its items."""
     output_format = session.settings.output
     shows_ttls = only_expiring or output_format in _FORMATS_WITH_TTLS
     shows_values = not only_expiring or output_format is OutputFormat.WIDE
-    read = expiring_pages if only_expiring else _read_pages
-    is_complete = True  # only the last page can tell, so `show_pages` asks for this after it has printed all pages
 
-    def pages_to_show() -> Iterator[Page]:
-        nonlocal is_complete
-        key_count = 0
-        for page in read(session, typed_bytes(prefix), limit, consistency):
-            key_count += len(page.rows or page.keys)
-            if key_count == limit and page.next is not None:
-                is_complete = False
-                session.output.warn(f"only the first {limit} keys are shown (--limit)")
-            if output_format is OutputFormat.NAME:
-                yield Page(names=_escaped_texts(page.keys or [row[0] for row in page.rows]))
-            elif session.output.for_people:
-                yield _table_page(page, shows_ttls=shows_ttls, shows_values=shows_values)
-            else:
-                yield _json_page(page, shows_ttls=shows_ttls)
-        if not key_count and prefix.endswith("*"):
-            session.output.note("the prefix includes the *, because a prefix has no wildcards")
-
-    def fields_after_last_page() -> dict[str, object]:
-        return {"complete": is_complete}
+    def as_output(page: KeyPage) -> Page:
+        if output_format is OutputFormat.NAME:
+            return Page(names=_escaped_texts([row[0] for row in page.rows]))
+        if session.output.for_people:
+            return _table_page(page, shows_ttls=shows_ttls, shows_values=shows_values)
+        return _json_page(page, shows_ttls=shows_ttls)
 
     columns = [Column("KEY"), Column("REVISION", right=True)]
     if shows_ttls:
         columns += TTL_COLUMNS
     if shows_values:
         columns.append(Column("VALUE"))
-    session.output.show_pages("kv-list", columns, pages_to_show(), fields_after_last_page)
-
-
-def _read_pages(session: Session, prefix: bytes, limit: int | None, consistency: str) -> Iterator[KeyPage]:
-    """Yield pages with what the output format shows. Names and the narrow table need no ttls."""
-    page_keys = _ON_TERMINAL if sys.stdout.isatty() else None
-    if session.settings.output in {OutputFormat.TABLE, OutputFormat.NAME}:
-        content = "rows" if session.output.for_people else "keys"
-        yield from pages(session, prefix, content, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True)
-        return
-    timed = session.settings.output in _FORMATS_WITH_TTLS
-    yield from pages_with_ttls(
-        session, prefix, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True, timed=timed
-    )
+    session.output.show_pages("kv-list", columns, map(as_output, key_pages), ending)
 
 
 def _table_page(page: KeyPage, *, shows_ttls: bool, shows_values: bool) -> Page:

@@ -19,11 +19,11 @@ from typing import Annotated, BinaryIO, Final, NamedTuple
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backups.backup_file import opened
 from raftctl.actions.backups.backup_target import UnfinishedFile, check_part_file
-from raftctl.actions.keys import held_locks
-from raftctl.actions.keys.expiring_keys import pages_with_ttls
+from raftctl.actions.keys import held_locks, key_requests
 from raftctl.actions.keys.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.keys.key_lines import Completeness, ExportWriter, read_sorted
-from raftctl.actions.keys.key_requests import allowed_prefixes, count_keys, outermost, pages
+from raftctl.actions.keys.key_listing import listed, pages_of
+from raftctl.actions.keys.key_requests import allowed_prefixes, count_keys, new_call, outermost
 from raftctl.actions.keys.ttl_effects import TtlEffect, TtlEffects
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, KEY, Command
@@ -43,6 +43,8 @@ from raftctl.text import counted, for_shell, printable, typed_bytes
 _each_request = timeout_means(10.0, "Time for each request")
 _MANY_KEYS: Final = 100
 """From this number on, an import that replaces most keys of the cluster needs the cluster's name."""
+_COMPARED_KEYS: Final = 2000
+"""How many keys an import reads at once."""
 _LEFT_OUT: Final = "skipped (they belong to raftctl)"
 
 
@@ -73,8 +75,7 @@ class _Listing(NamedTuple):
     Attributes:
         to_delete: The keys to delete.
         reserved: The keys below raftctl/, which stay.
-        seen_upto: The listing reflects every write up to this log index. A key with a higher revision may be missing
-            from the plan, and so is not deleted.
+        seen_upto: The revision of the listing. A key with a higher revision is not deleted.
     """
 
     to_delete: Keys
@@ -87,14 +88,14 @@ def _list_deletions(session: Session, prefix: str, observed: Observation, change
     seen_upto = 0 if observed.leader is None else index_of(observed.leader.committed)
     to_delete = Keys()
     reserved = Keys()
-    for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
-        if number == 0:  # the first page is the oldest read, so only its index holds for the whole listing
-            seen_upto = max(seen_upto, page.applied)
-        names = [name for name in page.keys if not name.startswith(OWN_PREFIX)]
-        if len(names) < len(page.keys):
-            reserved.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
-        to_delete.add(*names)
-        changes.add_deletions(names)
+    with listed(session, typed_bytes(prefix), "keys") as listing:
+        seen_upto = max(seen_upto, listing.revision or 0)
+        for page in pages_of(listing):
+            names = [key for key, _, _ in page.rows if not key.startswith(OWN_PREFIX)]
+            if len(names) < len(page.rows):
+                reserved.add(*(key for key, _, _ in page.rows if key.startswith(OWN_PREFIX)))
+            to_delete.add(*names)
+            changes.add_deletions(names)
     return _Listing(to_delete, reserved, seen_upto)
 
 
@@ -131,7 +132,7 @@ def _deletion_plan(cluster: str, prefix: str, listing: _Listing, locks: Finding)
         has_lasting_rules=True,
         findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True), locks],
         steps=_lines({"deleted": to_delete, _LEFT_OUT: listing.reserved}),
-        details={"prefix": prefix, "deleted": to_delete.count, "keys": to_delete.names},
+        details={"prefix": prefix, "deleted": to_delete.count, "keys": to_delete.names, "revision": listing.seen_upto},
     )
 
 
@@ -144,19 +145,15 @@ def _report_deletion(session: Session, writer: KeyWriter, listing: _Listing) -> 
 
 
 class _Exported(NamedTuple):
-    """The number of exported keys, the keys that were skipped for their ttl, and whether the export shows one moment.
-
-    `is_consistent` is None after an early end.
-    """
+    """The number of exported keys, the keys that were skipped for their ttl, and the revision of both."""
 
     keys: int
     expiring: Keys
-    is_consistent: bool | None
+    revision: int | None
 
     @property
-    def json_fields(self) -> dict[str, int]:
-        counts = {"keys": self.keys, "expiring": self.expiring.count}
-        return counts if self.is_consistent is None else {**counts, "consistent": self.is_consistent}
+    def json_fields(self) -> dict[str, int | None]:
+        return {"keys": self.keys, "expiring": self.expiring.count, "consistent": True, "revision": self.revision}
 
     @property
     def remarks(self) -> list[str]:
@@ -171,9 +168,8 @@ def export(
 ) -> None:
     """Write keys and values as lines of JSON, for kv import.
 
-    The keys are read in pages, so the export is not a snapshot of one moment. raftctl warns if the
-    cluster took writes during the export. For a consistent copy, use backup save. Keys with a ttl are
-    skipped, because an import would make them permanent.
+    The export shows the keys at one revision, also while clients write. If that cannot be had, nothing is
+    written, and the exit code is 6. Keys with a ttl are skipped, because an import would make them permanent.
     """
     path = None if to is None or str(to) == "-" else path_of(str(to), "--to", code="usage")
     check_absent([path] if path else [], "name another file")
@@ -185,7 +181,7 @@ def export(
         exported = _export(session, typed_bytes(prefix), _discard)
     else:
         exported = _export_to_file(session, typed_bytes(prefix), path)
-    line = f"{_export_summary(session, exported.keys)} to {printable(str(path))}"
+    line = f"{_export_summary(session, exported.keys)} to {printable(str(path))} (revision {exported.revision})"
     view = [line, *(session.output.prose(f"  {remark}") for remark in exported.remarks)]
     session.output.show("kv-export", {"file": str(path), **exported.json_fields}, view, names=[path])
 
@@ -206,7 +202,7 @@ def _export_without_file(session: Session, prefix: str) -> None:
     if prefix and not exported.keys and not exported.expiring.count:
         output.warn(f"no key begins with {printable(prefix)}; to write a file", Command("kv export", to=FILE))
     if not output.is_stdout_lost:
-        for line in (_export_summary(session, exported.keys), *exported.remarks):
+        for line in (f"{_export_summary(session, exported.keys)} (revision {exported.revision})", *exported.remarks):
             output.note(line)
 
 
@@ -234,33 +230,24 @@ def _export_to_file(session: Session, prefix: bytes, path: Path) -> _Exported:
 
 def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> _Exported:
     """Pass the lines of an export to `write`, until the last key or until nobody reads the output any more."""
-    committed_before = _poll_commit_index(session)
     total = count_keys(session, prefix)
     expiring = Keys()
     writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
-        page_count = 0
-        for page in pages_with_ttls(session, prefix, ahead=True):
-            page_count += 1
-            skipped = page.ttls()
-            expiring.add(*sorted(skipped))
-            writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX) and key not in skipped)
-            bar.update(writer.count, max(total, writer.count), "keys")
-            if session.output.is_stdout_lost:
-                return _Exported(writer.count, expiring, is_consistent=None)
+
+        def show_progress(key_count: int) -> None:
+            bar.update(key_count, max(total, key_count), "keys")
+
+        with listed(session, prefix, "ttls", hides_own=True, on_progress=show_progress) as listing:
+            for page in pages_of(listing):
+                skipped = page.ttls()
+                expiring.add(*skipped)
+                writer.add((key, value) for key, value, _ in page.rows if key not in skipped)
+                if session.output.is_stdout_lost:
+                    return _Exported(writer.count, expiring, listing.revision)
         writer.finish()
         bar.finish()
-    # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
-    is_consistent = page_count == 1 or (committed_before is not None and committed_before == _poll_commit_index(session))
-    if not is_consistent:
-        session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
-    return _Exported(writer.count, expiring, is_consistent)
-
-
-def _poll_commit_index(session: Session) -> int | None:
-    session.deadline.restart()
-    leader = session.client.observe().leader
-    return None if leader is None else index_of(leader.committed)
+    return _Exported(writer.count, expiring, listing.revision)
 
 
 @_each_request
@@ -474,7 +461,9 @@ def _page_near(session: Session, prefix: bytes, key: bytes, *, previous: KeyPage
     after = key[:-1]
     if previous is not None and previous.next is not None:
         after = max(after, previous.next)
-    return next(pages_with_ttls(session, prefix, after=after, page_keys=2000))
+    session.deadline.restart()
+    size = min(_COMPARED_KEYS, key_requests.PAGE_KEYS)
+    return session.engine.kv_list_with_expiry(prefix, new_call(session), after=after, limit=size, consistency="linearizable")
 
 
 def _lines(keys_by_label: dict[str, Keys]) -> list[str]:

@@ -64,7 +64,7 @@ class Model:
 
     def _page(self, after: str) -> Reply:
         rows = [(one.key.encode(), one.value, one.revision) for one in self.items(len(self.batches)) if one.key > after]
-        page = KeyPage(rows[:2], next=rows[1][0] if rows[2:] else None)
+        page = KeyPage(rows[:2], next=rows[1][0] if rows[2:] else None, applied=len(self.batches))
         return Reply(200, {**self.reply().headers, "content-type": "application/vnd.msgpack"}, msgspec.msgpack.encode(page))
 
     def _poll(self, query: dict[str, str]) -> Reply:

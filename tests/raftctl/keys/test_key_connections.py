@@ -16,6 +16,7 @@ from raft_engine.management.http.server import ManagementServer
 from raftctl.client.http import Http
 from raftctl.config.access_file import AccessFile
 from raftctl.keys import (
+    AsyncItems,
     AsyncKeys,
     Check,
     ConfigError,
@@ -53,10 +54,9 @@ def kind(request):
 async def do(method, *arguments, **options):
     """Call a method of either client."""
     call = partial(method, *arguments, **{"timeout_s": DEADLINE_S, **options})
-    if inspect.isasyncgenfunction(method):
-        return [item async for item in call()]
-    if inspect.isgeneratorfunction(method):
-        return await asyncio.to_thread(list, call())
+    if method.__name__ == "list":
+        items = call()
+        return [item async for item in items] if isinstance(items, AsyncItems) else await asyncio.to_thread(list, items)
     return await (call() if inspect.iscoroutinefunction(method) else asyncio.to_thread(call))
 
 

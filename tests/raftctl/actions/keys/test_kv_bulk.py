@@ -17,7 +17,7 @@ from raftctl.actions.keys.key_lines import encode_line, read_sorted
 from raftctl.errors import CtlError
 from raftctl.keys.threads import ThreadDriver
 from tests.raftctl.backups import KEYS, backup_of
-from tests.raftctl.fake_cluster import REFUSED, log_id, problem
+from tests.raftctl.fake_cluster import REFUSED, problem
 
 CONFIRMED = "--yes --confirm demo"
 GOOD = b'{"key": "a", "value": "1"}\n'
@@ -161,13 +161,6 @@ def test_an_export_is_imported_from_a_pipe(keys, raftctl, monkeypatch):
     raftctl("kv import - --yes")
     assert not stream.closed
     assert expected == {key: value for key, (value, _) in keys.items()}
-
-
-def test_an_export_says_whether_it_is_of_one_moment(cluster, keys, raftctl, tmp_path):
-    assert raftctl("kv export -o json --to", str(tmp_path / "one")).data["consistent"]
-    cluster.hooks.append(lambda _request: cluster.nodes[1].update(committed=log_id(100 + len(cluster.requests))))
-    document = raftctl("kv export -o json --to", str(tmp_path / "two")).document
-    assert (document["data"]["consistent"], len(document["warnings"])) == (False, 1)
 
 
 def test_an_export_replaces_no_file_and_leaves_no_part_of_one(cluster, keys, raftctl, tmp_path):

@@ -10,7 +10,6 @@ import httpx
 import pytest
 
 from raftctl.actions.keys import key_requests
-from raftctl.output.render import Output
 from tests.messages import advised, mentions
 from tests.raftctl.fake_cluster import packed, problem, url
 
@@ -221,14 +220,35 @@ def test_a_limit_cuts_a_list_and_says_so(many, raftctl):
     assert raftctl("kv list --limit 35 -o json").data["complete"]
 
 
-@pytest.mark.parametrize("output", ["name", "table", "json", "jsonl"])
-def test_only_one_page_is_read_ahead(many, raftctl, monkeypatch, output):
-    """So a list takes the memory of two pages, however long it is."""
-    written = []
-    write = Output._write
-    monkeypatch.setattr(Output, "_write", lambda self, text: (written.append(len(many.requests)), write(self, text)))
-    raftctl("kv list -o", output)
-    assert 3 == len(set(written))
+@pytest.fixture
+def with_own_keys(cluster, monkeypatch):
+    monkeypatch.setattr(key_requests, "PAGE_KEYS", 2)
+    cluster.keys |= {name.encode(): (b"v", 3) for name in ("a", "rain", *(f"raftctl/{n}" for n in range(9)), "raftctl0")}
+
+
+@pytest.mark.parametrize(
+    ("words", "count"), [("", 3), ("ra", 2), ("--prefix ra", 2), ("raftctl/", 9), ("--prefix raftctl", 10), ("raftctl/3", 1)]
+)
+def test_the_keys_of_raftctl_are_listed_only_on_request(with_own_keys, raftctl, words, count):
+    assert count == len(raftctl(f"kv list {words} -o name").out.split())
+    assert count == int(raftctl(f"kv list {words} --count").out)
+
+
+def test_hidden_keys_do_not_count_towards_the_limit(with_own_keys, cluster, raftctl):
+    assert ["a", "raftctl0"] == raftctl("kv list --limit 2 -o name").out.split()
+    del cluster.keys[b"rain"], cluster.keys[b"raftctl0"]
+    assert raftctl("kv list --limit 1 -o json").data["complete"]
+
+
+def test_a_list_takes_one_prefix(cluster, raftctl):
+    raftctl("kv list a --prefix b", code=2)
+
+
+def test_several_keys_are_printed_in_the_given_order(with_own_keys, raftctl):
+    assert ["KEY", "rain", "a"] == [line.split()[0] for line in raftctl("kv get rain a rain").out.splitlines()]
+    data = raftctl("kv get rai a -o json", code=13).data
+    assert (["a"], ["rai"]) == ([item["key"] for item in data["items"]], data["missing"])
+    assert "rai" in raftctl("kv get rai a -o name --quiet", code=13).err
 
 
 def test_an_error_before_the_first_page_leaves_no_half_document(cluster, raftctl):

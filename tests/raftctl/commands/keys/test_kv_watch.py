@@ -34,13 +34,14 @@ def polls(cluster, clock):
     return seen
 
 
-def test_the_present_keys_come_first_and_no_change_is_older_than_its_listed_key(cluster, raftctl, polls):
-    cluster.keys = {b"a/1": (b"one\n", 7), b"a/2": (b"two", 12), b"b": (b"", 8)}
-    during_the_list = reply(13, ("put", "a/2", 11), ("put", "a/2", 12), ("delete", "a/1", 13))
-    cluster.answers(CHANGES, reply(10), during_the_list, reply(20), reply(21, ("put", "a/2", 21)), method="GET")
+def test_the_present_keys_come_first(cluster, raftctl, polls):
+    cluster.keys = {b"a/1": (b"one\n", 7), b"a/2": (b"two", 9), b"b": (b"", 8)}
+    cluster.answers(
+        CHANGES, reply(10), reply(13, ("delete", "a/1", 13)), reply(20), reply(21, ("put", "a/2", 21)), method="GET"
+    )
     assert raftctl("kv watch --prefix a/ --count 4").out.splitlines() == [
         r"7  put     a/1  one\x0a",
-        "12  put     a/2  two",
+        "9  put     a/2  two",
         "13  delete  a/1",
         "21  put     a/2  new",
     ]
