@@ -456,6 +456,11 @@ _SET_UP: Final = {
         "setup.cluster_setup.init", "Form a new cluster from its initial members.", Listed.BY_NAME,
         instead="start the members with --initial-cluster and --initial-cluster-state new",
     ),
+    "finish-upgrade": _changing(
+        "operate.upgrade.finish_upgrade", "Take the last step of an upgrade, which closes the way back.", Listed.BY_NAME,
+        example="--dry-run", needs=Needs.LEADER | Needs.SETTLED,
+        instead="etcd raises its cluster version by itself once every member is upgraded",
+    ),
     "context": Entry(summary="Choose the cluster that raftctl works on.", is_local=True),
     "context list": Entry("access.context.list_contexts", etcd=Works()),
     "context show": Entry("access.context.show", etcd=Works(), uses_context=True),

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common import ttl_keys
+from raft_engine.common import limits, ttl_keys
 from raft_engine.common.settings import token_lines
 from raft_engine.config import Config
-from raft_engine.kv import commands, recent, store
+from raft_engine.kv import commands, recent
 from raft_engine.management import admission, authentication, client_load, events, large_replies
 from raft_engine.management.http import connection, flow, parser
 from raft_engine.management.protocol import request_response
@@ -51,8 +51,13 @@ LIMITS: Final = {
         ("`Idempotency-Key`", size(commands.IDEMPOTENCY_KEY_BYTES_MAX), _REFUSED),
         (
             "remembered `Idempotency-Key`s of writes",
-            f"{store.REMEMBERED_MAX:,}, also across restarts",
-            "The oldest is forgotten, so a later retry of its write is applied again. This also limits the retries of `raftctl kv`.",
+            f"those of the last {limits.IDEMPOTENCY_WINDOW_S / 60:g} minutes, and the latest {limits.IDEMPOTENCY_KEYS_REMEMBERED:,}",
+            "A later retry is [a new write](clients.md#how-long-a-retry-is-safe).",
+        ),
+        (
+            "writes with an `Idempotency-Key`",
+            f"{limits.IDEMPOTENCY_KEYS_PER_WINDOW:,} in {limits.IDEMPOTENCY_WINDOW_S / 60:g} minutes",
+            "Further writes are refused as `overloaded`, except retries and the writes of locks.",
         ),
         (
             "[prefixes of a credential](security.md#limit-a-client-to-prefixes)",

@@ -349,6 +349,16 @@ class Raft(Writes, EngineView):
         assert isinstance(outcome, TriggerOutcome), outcome
         return outcome
 
+    async def _raise_level(self, level: int, wait_s: float, expect: Expectation) -> TriggerOutcome:
+        """Append a membership with this level. The caller must have checked that every member reads that level."""
+        outcome = await self._ask(
+            lambda ticket: MembershipChangeRequested(ticket, wait_s * 1000, expect=expect, level=level),
+            wait_s,
+            change_refused,
+        )
+        assert isinstance(outcome, TriggerOutcome), outcome
+        return outcome
+
     def forget(self, ticket: Ticket) -> None:
         """Cancel the callback of the request with this `ticket`. A write still continues."""
         self._loop.tickets.drop(ticket)

@@ -17,4 +17,8 @@ BULK_RESERVE_BYTES: Final = 32 * 1024 * 1024
 EARLY_COPY_RESERVE_BYTES: Final = 256 * 1024 * 1024
 """The disk space that an early copy must leave free. It is more, because the node goes on storing writes beside the copy."""
 IDEMPOTENCY_KEYS_REMEMBERED: Final = 65536
-"""How many of the latest idempotency keys the key-value store remembers, for all clients together."""
+"""How many of the latest idempotency keys the key-value store always remembers, for all clients together."""
+IDEMPOTENCY_WINDOW_S: Final = 120.0
+"""For how long the store also remembers each key, once the cluster's upgrade is finished."""
+IDEMPOTENCY_KEYS_PER_WINDOW: Final = 1_048_576
+"""How many writes with an idempotency key the leader takes in that time."""

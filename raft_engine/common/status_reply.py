@@ -325,6 +325,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         reading: Whether a long read of the node's data, as for a digest, is making progress. If not, the field is omitted.
         reserve: The disk reserve. The field is omitted unless a key-value store with a reserve is running.
         leader_priority: The node's `raft.leader_priority`.
+        upgrade_finished: Whether the cluster has taken the last step of the upgrade to this node's release. The
+            field is omitted if the node cannot tell yet, and by a release that has no such step.
         stalled_recently: Whether, within the last 20 times `stall_timeout_ms`, the node has waited for its disk
             long enough for a leader to hand over.
     """
@@ -383,3 +385,4 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     stalled_recently: bool = always(False)
     reading: bool = False
     reserve: Reserve | None = None
+    upgrade_finished: bool | None = None

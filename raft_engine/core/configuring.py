@@ -61,7 +61,8 @@ def forget_superseded(state: RaftState, out: Outbox) -> None:
     while len(state.memberships) > 1 and state.memberships[1].log_id.index <= state.committed:
         old = state.memberships.pop(0).membership
         new = state.memberships[0]
-        if not old.is_empty and not new.membership.is_joint:
+        is_last_step_of_upgrade = new.membership != old == msgspec.structs.replace(new.membership, level=old.level)
+        if not old.is_empty and not new.membership.is_joint and not is_last_step_of_upgrade:
             out.report("membership_committed", f"{new.log_id} {new.membership}", facts=_change(old, new))
 
 

@@ -302,7 +302,7 @@ class MembershipChangeRequested(msgspec.Struct, frozen=True):
     are relative to that set, so that two operators may change voters at once. A new voter must be a
     learner, or be listed in `add_learners`. With `retain`, removed voters become learners.
     `remove_members` removes both voters and learners. With `blocking`, the answer comes when added
-    learners have caught up.
+    learners have caught up. `level` raises the cluster's level, and never lowers it.
     """
 
     ticket: Ticket
@@ -317,6 +317,7 @@ class MembershipChangeRequested(msgspec.Struct, frozen=True):
     remove_members: frozenset[NodeId] = frozenset()
     set_addresses: dict[NodeId, NodeAddress] = msgspec.field(default_factory=dict)
     expect: Expectation = NOTHING_EXPECTED
+    level: int = 0
 
 
 class Excluded(msgspec.Struct, frozen=True):

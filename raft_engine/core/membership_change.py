@@ -113,7 +113,7 @@ def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequeste
         return new_voters
     configs = (new_voters,) if new_voters == old_voters else (old_voters, new_voters)
     new_learners = _learners_after(event, learners, old_voters, new_voters)
-    return _membership(configs, new_learners, nodes | event.set_addresses)
+    return _membership(configs, new_learners, nodes | event.set_addresses, max(present.level, event.level))
 
 
 def _learners_after(
@@ -210,10 +210,12 @@ def _not_found(state: RaftState, node_id: NodeId, what: str) -> Refusal:
     )
 
 
-def _membership(configs: tuple[Incarnations, ...], learners: Incarnations, nodes: dict[NodeId, NodeAddress]) -> Membership:
+def _membership(
+    configs: tuple[Incarnations, ...], learners: Incarnations, nodes: dict[NodeId, NodeAddress], level: int
+) -> Membership:
     """Return a membership that keeps only the addresses of its members."""
     member_ids = {node_id for config in configs for node_id in config} | learners.keys()
-    return Membership(configs, learners, {node_id: nodes[node_id] for node_id in sorted(member_ids)})
+    return Membership(configs, learners, {node_id: nodes[node_id] for node_id in sorted(member_ids)}, level)
 
 
 def _append(state: RaftState, membership: Membership, now: Millis, out: Outbox) -> None:
@@ -241,7 +243,8 @@ def on_progress(state: RaftState, now: Millis, out: Outbox) -> None:
     is_successor_campaigning = leader.transfer is not None and leader.transfer.requested
     if membership.is_joint:
         if not is_successor_campaigning:
-            _append(state, _membership(membership.configs[-1:], membership.learners, membership.nodes), now, out)
+            final = _membership(membership.configs[-1:], membership.learners, membership.nodes, membership.level)
+            _append(state, final, now, out)
         return
     if leader.changes:
         _answer_finished_changes(state, leader, out)
@@ -390,7 +393,8 @@ def _promote_returned_node(state: RaftState, leader: LeaderState, membership: Me
             learners = dict(membership.learners)
             del learners[node_id]
             voters = membership.configs[-1] | {node_id: incarnation}
-            _append(state, _membership((membership.configs[-1], voters), learners, membership.nodes), now, out)
+            joint = _membership((membership.configs[-1], voters), learners, membership.nodes, membership.level)
+            _append(state, joint, now, out)
             return True
     return False
 
@@ -413,7 +417,7 @@ def _add_returned_node_as_learner(
             _consume_permission_to_return(leader, node_id)
             out.report("revert_allowed", f"node {node_id} is re-admitted as incarnation {incarnation[:8]}", node_id)
             learners = membership.learners | {node_id: incarnation}
-            _append(state, _membership(membership.configs, learners, membership.nodes), now, out)
+            _append(state, _membership(membership.configs, learners, membership.nodes, membership.level), now, out)
             return
 
 

@@ -1,4 +1,4 @@
-"""Classifies commands by whether they grow the store, for the disk reserve (`store_access/reserve.py`)."""
+"""Classifies commands by whether they grow the store, for the leader's admission (`store_access/admission.py`)."""
 
 from __future__ import annotations
 
@@ -49,6 +49,15 @@ def growth_of(command: Command) -> Growth:
     if all(operation.key in OWN_RECORDS for operation in command.operations if operation.kind == PUT):
         return Growth.NONE
     return Growth.LASTING
+
+
+def serves_lock(command: Command) -> bool:
+    """Return whether a command may take, renew or release a lock, including the lock of raftctl's runs."""
+    first = command.operations[0]
+    growth = growth_of(command)
+    if growth is Growth.NONE:
+        return first.key in OWN_RECORDS or (first.kind == DELETE and first.condition is not None)
+    return growth in {Growth.LOCKING, Growth.RENEWAL}
 
 
 def adds_record(renewal: Command, store: KeyValueStore) -> bool:

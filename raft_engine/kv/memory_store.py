@@ -15,7 +15,7 @@ from raft_engine.common.ttl_keys import RECORD_PREFIX
 from raft_engine.kv import scan_revisions
 from raft_engine.kv.expiring_rows import ExpiryPage, KeyRange, page_with_expiry
 from raft_engine.kv.sorted_keys import SortedKeys
-from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row, cut_to_page
+from raft_engine.kv.store import KeyValueStore, Row, cut_to_page
 from raft_engine.kv.stream import decode_state, encode_state
 from raft_engine.kv.views import Item, Overlays, Remembered, StateView
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -55,6 +55,7 @@ class MemoryStore(KeyValueStore):
             self._keys = SortedKeys(state.keys)
             self._remembered = {known.key: known for known in state.remembered}
             self._remembered_in_order = deque(state.remembered)
+            self._has_long_window = state.has_long_window
             self._overlays = Overlays()
             self.last_applied = last_log_id
             value_bytes = sum(len(value) for value, _revision in filter(None, state.items.values()))
@@ -133,7 +134,10 @@ class MemoryStore(KeyValueStore):
         return len(self._overlays.living)
 
     def _view(self, last_applied: LogId) -> StateView:
-        return StateView(last_applied, self._items, self._keys.frozen(), list(self._remembered_in_order), self._overlays)
+        remembered = list(self._remembered_in_order)
+        return StateView(
+            last_applied, self._items, self._keys.frozen(), remembered, self._overlays, has_long_window=self._has_long_window
+        )
 
     # --- storage of the keys ----------------------------------------------------------------------
 
@@ -174,5 +178,7 @@ class MemoryStore(KeyValueStore):
     def _remember(self, known: Remembered) -> None:
         self._remembered[known.key] = known
         self._remembered_in_order.append(known)
-        if len(self._remembered) > REMEMBERED_MAX:
+
+    def _keep_latest(self, count: int) -> None:
+        while len(self._remembered) > count:
             del self._remembered[self._remembered_in_order.popleft().key]

@@ -116,6 +116,7 @@ class _ApplicationView:
         self.last_applied = last_applied
         self.key_count = 0
         self.remembered_count = 0
+        self.has_long_window = False
         self._chunks = chunks
 
     def blocks(self) -> Iterator[Block]:

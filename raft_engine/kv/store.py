@@ -4,7 +4,7 @@ stored.
 A key's revision is the index of the entry that wrote it, so it is the same on every node. All
 operations of an entry take effect together: first every condition is checked, then everything is
 written. An entry with an idempotency key that was used before changes nothing, and returns the
-first result.
+first result. `key_window.py` says for how long such a key is remembered.
 
 `DiskStore` and `MemoryStore` produce the same snapshots and digests, so a cluster may use both.
 
@@ -27,8 +27,8 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from raft_engine.common.limits import IDEMPOTENCY_KEYS_REMEMBERED
 from raft_engine.errors import is_unreadable
+from raft_engine.kv import key_window
 from raft_engine.kv.blocks import PAGE_BYTES
 from raft_engine.kv.commands import (
     ABSENT,
@@ -56,8 +56,6 @@ from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
-REMEMBERED_MAX: Final = IDEMPOTENCY_KEYS_REMEMBERED
-"""The number of idempotency keys that are kept. Every node drops the oldest at the same entry."""
 MANY_OPERATIONS: Final = 128
 """From this number of operations on, a store may check the conditions of a command together."""
 LOOK_AHEAD_ENTRIES: Final = 64
@@ -102,6 +100,12 @@ class KeyValueStore(ABC):
         self.known_damage = KnownDamage()
         self._digests = Digests(self.known_damage)
         self.last_applied = BEFORE_LOG
+        self._has_long_window = False
+        """Whether the store has applied a trim (`key_window.py`). This is part of the replicated state."""
+        self._keys_added = 0
+        """How many idempotency keys this object has remembered. Only differences have a meaning."""
+        self._restores = 0
+        """How often the state of this object was replaced."""
         self._on_bad_command: Callable[[], None] = lambda: None
         """Called before an entry that is not a command is skipped. The node may raise to end its engine."""
 
@@ -353,12 +357,17 @@ class KeyValueStore(ABC):
 
     @abstractmethod
     def _remember(self, known: Remembered) -> None:
-        """Store a result, and drop the oldest if there are more than `REMEMBERED_MAX`."""
+        """Store a result as the newest one."""
+
+    @abstractmethod
+    def _keep_latest(self, count: int) -> None:
+        """Forget all results but the latest `count`."""
 
     # --- applying ---------------------------------------------------------------------------------
 
     def _forget_changes(self) -> None:
         """Empty the window of changes, after the state was replaced."""
+        self._restores += 1
         if self._change_window is not None:
             self._change_window.reset(self.last_applied.index)
 
@@ -375,6 +384,9 @@ class KeyValueStore(ABC):
             return self._apply_command(decoded or decode_command(data), data, entry)
         if entry.kind == EntryKind.BLANK and data == MARK_DATA:
             self._digests.mark(self._view_for_digest(entry.log_id))
+        elif (kept := key_window.kept_by(entry)) is not None:
+            self._has_long_window = True
+            self._keep_latest(kept)
         return None
 
     def _apply_command(self, command: Command | BadCommand, data: bytes, entry: Entry) -> Result:
@@ -390,6 +402,8 @@ class KeyValueStore(ABC):
             return _repeated(known, fingerprint)
         result = self._operate(command.operations, entry)
         self._remember(Remembered(key, fingerprint, result))
+        self._keep_latest(key_window.KEYS_MAX if self._has_long_window else key_window.KEYS_MIN)
+        self._keys_added += 1
         return result
 
     def _operate(self, operations: Sequence[WireOperation], entry: Entry) -> Applied | ConditionFailed:

@@ -7,6 +7,8 @@ chunks anywhere.
     [1, [[key, value, revision], …]]                          keys in ascending order
     [2, [[idempotency key, fingerprint, result], …]]          in the order of their commands
 
+Version 2 has the same layout, and says that the store has the long window (`key_window.py`).
+
 The digest is the SHA-256 of the body. The body does not depend on the log, so replaying entries and
 restoring a snapshot give the same digest.
 """
@@ -33,6 +35,7 @@ from raft_engine.types.unreadable import UNREADABLE
 STATE_MACHINE: Final = "raft_engine.kv"
 """The name of this state machine in a backup."""
 STREAM_VERSION: Final = 1
+LONG_WINDOW_VERSION: Final = 2
 BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest block that a reader accepts. Real blocks are smaller."""
 
@@ -43,6 +46,10 @@ class Head(msgspec.Struct, frozen=True, array_like=True, tag=0):
     key_count: Annotated[int, Meta(ge=0)]
     remembered_count: Annotated[int, Meta(ge=0)]
 
+    @property
+    def has_long_window(self) -> bool:
+        return self.version == LONG_WINDOW_VERSION
+
 
 class KeyBlock(msgspec.Struct, frozen=True, array_like=True, tag=KEYS_TAG):
     rows: list[Row]
@@ -52,13 +59,14 @@ class RememberedBlock(msgspec.Struct, frozen=True, array_like=True, tag=2):
     rows: list[Remembered]
 
 
-class Restored(msgspec.Struct, frozen=True):
+class Restored(msgspec.Struct):
     """A decoded state. `keys` are in order."""
 
     items: dict[bytes, Item | None]
     keys: list[bytes]
     remembered: list[Remembered]
     """Oldest first."""
+    has_long_window: bool = False
 
 
 _decode_version = msgspec.msgpack.Decoder(tuple[Literal[0], int, msgspec.Raw, msgspec.Raw, msgspec.Raw]).decode
@@ -68,7 +76,8 @@ _decode = msgspec.msgpack.Decoder(Head | KeyBlock | RememberedBlock).decode
 def encode_state(view: View) -> Iterator[bytes]:
     """Yield the whole stream, one block at a time, at the pace that clients allow."""
     with closing(view):
-        yield framed(Head(STREAM_VERSION, view.last_applied, view.key_count, view.remembered_count))
+        version = LONG_WINDOW_VERSION if view.has_long_window else STREAM_VERSION
+        yield framed(Head(version, view.last_applied, view.key_count, view.remembered_count))
         yield from paced(encode_body(view))
 
 
@@ -121,11 +130,13 @@ def decode_state(chunks: Iterable[bytes], last_log_id: LogId) -> Restored:
     """Return the state in a stream.
 
     Raises:
-        NewerFormat, Damaged: For the same reasons as in `decode_blocks`.
+        NewerFormat, Damaged: For the same reasons as in `decode_stream`.
     """
     state = Restored({}, [], [])
-    for block in decode_blocks(chunks, last_log_id):
-        if isinstance(block, KeyBlock):
+    for block in decode_stream(chunks, last_log_id):
+        if isinstance(block, Head):
+            state.has_long_window = block.has_long_window
+        elif isinstance(block, KeyBlock):
             state.keys.extend([row[0] for row in block.rows])
             state.items.update({key: (value, revision) for key, value, revision in block.rows})
         else:
@@ -134,7 +145,12 @@ def decode_state(chunks: Iterable[bytes], last_log_id: LogId) -> Restored:
 
 
 def decode_blocks(chunks: Iterable[bytes], last_log_id: LogId) -> Iterator[KeyBlock | RememberedBlock]:
-    """Yield the body of a stream, one block at a time. The stream is valid only if the iteration
+    """Like `decode_stream`, but without the head."""
+    return (block for block in decode_stream(chunks, last_log_id) if not isinstance(block, Head))
+
+
+def decode_stream(chunks: Iterable[bytes], last_log_id: LogId) -> Iterator[Head | KeyBlock | RememberedBlock]:
+    """Yield the head of a stream, and then its body, one block at a time. The stream is valid only if the iteration
     ends without an exception.
 
     Raises:
@@ -146,13 +162,14 @@ def decode_blocks(chunks: Iterable[bytes], last_log_id: LogId) -> Iterator[KeyBl
         yield from _checked_blocks(_blocks(chunks), last_log_id, where)
 
 
-def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> Iterator[KeyBlock | RememberedBlock]:
-    """Decode the head, and yield the blocks of the body while checking their order and their counts against it."""
+def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> Iterator[Head | KeyBlock | RememberedBlock]:
+    """Yield the head, and then the blocks of the body while checking their order and their counts against it."""
     head = _decode_head(next(blocks, b""), where)
     if head.last_log_id != last_log_id:
         raise Damaged(
             f"the snapshot holds the state after entry {head.last_log_id}, which is not the expected entry", path=where
         )
+    yield head
     key_count = remembered_count = 0
     last_key = b""
     for block in map(_decode, blocks):
@@ -185,8 +202,8 @@ def _require_counts(head: Head, key_count: int, remembered_count: int, where: st
 def _decode_head(block: bytes, where: str) -> Head:
     """Return the head in a block. The version is read first, because another version may have other field types."""
     version = _decode_version(block)[1]
-    if version != STREAM_VERSION:
-        raise NewerFormat(f"it has format {version}; this program reads {STREAM_VERSION}", path=where)
+    if version not in {STREAM_VERSION, LONG_WINDOW_VERSION}:
+        raise NewerFormat(f"it has format {version}; this program reads up to {LONG_WINDOW_VERSION}", path=where)
     head = _decode(block)
     # `_decode_version` has accepted the block, which it does only for the tag of a head.
     assert isinstance(head, Head), "the tag was looked at"

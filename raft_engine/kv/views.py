@@ -16,7 +16,9 @@ from __future__ import annotations
 import itertools
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
+
+import msgspec
 
 from raft_engine.kv.blocks import Block, Row, pack_blocks
 from raft_engine.kv.commands import Applied, ConditionFailed
@@ -26,8 +28,11 @@ Item = tuple[bytes, int]
 """A value and its revision."""
 
 
-class Remembered(NamedTuple):
-    """The result of the command with an idempotency key, and a fingerprint of the command."""
+class Remembered(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The result of the command with an idempotency key, and a fingerprint of the command.
+
+    A store in memory may hold a million of them, which the garbage collector must not have to visit.
+    """
 
     key: bytes
     fingerprint: bytes
@@ -47,6 +52,9 @@ class View(Protocol):
 
     @property
     def remembered_count(self) -> int: ...
+
+    @property
+    def has_long_window(self) -> bool: ...
 
     def blocks(self) -> Iterator[Block]:
         """Yield blocks of rows, in the order of their keys."""
@@ -96,7 +104,10 @@ class StateView:
         buckets: tuple[Sequence[bytes], ...],
         remembered: Sequence[Remembered],
         overlays: Overlays,
+        *,
+        has_long_window: bool = False,
     ) -> None:
+        self.has_long_window = has_long_window
         self.last_applied = last_applied
         self._remembered = remembered
         self.overlay: dict[bytes, Item] = {}

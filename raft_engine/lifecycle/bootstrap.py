@@ -39,6 +39,7 @@ from raft_engine.types.bootstrap import (
 )
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, PeerId
+from raft_engine.types.levels import LEVEL, why_too_old
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddress, uniform
 
 ELSEWHERE_HINT = Hint(
@@ -139,6 +140,7 @@ class BootstrapResponder:
             cluster_id=identity.cluster_id,
             membership=identity.membership if has_prepared else None,
             error=error,
+            level=LEVEL,
         )
 
 
@@ -238,13 +240,13 @@ async def abort(cluster: str, identity: Identity, ask: Ask) -> list[NodeId]:
     return sorted(members.keys() - confirmations.keys())
 
 
-async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str, ask: Ask) -> PeerId:
+async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str, ask: Ask, level: int = 0) -> PeerId:
     """Return the incarnation of `node_id` that answers at this raft address, if it may become a
     member.
 
     Raises:
-        InitializeError: No node answers, or the answering node has another id or belongs to another
-            cluster.
+        InitializeError: No node answers, or the answering node has another id, belongs to another
+            cluster, or runs a program below the cluster's `level`.
     """
     try:
         reply = await ask(address, BootstrapQuery(cluster))
@@ -256,6 +258,8 @@ async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str,
         raise InitializeError("member_unreachable", f"node {node_id}: {reply.error}")
     if reply.node_id != node_id:
         raise InitializeError("member_unreachable", f"node {reply.node_id} answers at {address}, not node {node_id}")
+    if too_old := why_too_old(reply.level, level):
+        raise InitializeError("member_unreachable", f"node {node_id}: {too_old}")
     if reply.state is BootstrapState.PREPARED:
         raise InitializeError("prepared_for_another", f"node {node_id} is prepared for another cluster", ABORT_HINT)
     if reply.cluster_id not in {"", cluster_id}:
@@ -267,7 +271,8 @@ async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str,
 def _new_attempt(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]) -> tuple[str, Membership]:
     """Return a new cluster id and the first configuration, for members that are all blank."""
     peers = [PeerId(node_id, reply.incarnation) for node_id, reply in replies.items()]
-    return secrets.token_hex(CLUSTER_ID_BYTES), uniform(peers, dict(members))
+    level = min(reply.level for reply in replies.values())
+    return secrets.token_hex(CLUSTER_ID_BYTES), uniform(peers, dict(members), level)
 
 
 def _unfinished_attempt(

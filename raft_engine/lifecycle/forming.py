@@ -130,7 +130,7 @@ class Forming:
             InitializeError: A node is unreachable, or refuses the request.
         """
         identity = self._data_dir.identity
-        return await bootstrap.identify(identity.cluster, identity.cluster_id, node_id, address, self.ask)
+        return await bootstrap.identify(identity.cluster, identity.cluster_id, node_id, address, self.ask, identity.level)
 
     async def settled(self) -> None:
         """Return when the cluster is formed, or is found to have started without this node."""

@@ -58,6 +58,7 @@ from raft_engine.lifecycle.older_members import OlderMembers
 from raft_engine.lifecycle.retries import Retries, is_disk_full, may_pass
 from raft_engine.lifecycle.stopped_engine import StoppedEngine
 from raft_engine.lifecycle.stopped_status import StoppedStatus
+from raft_engine.lifecycle.upgrade import finish_upgrade
 from raft_engine.storage.directory.address_file import read_moved, write_moved
 from raft_engine.storage.directory.closed_log import purge_closed_log
 from raft_engine.storage.directory.data_dir import DataDir
@@ -79,6 +80,7 @@ from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics
+from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, TriggerOutcome
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -523,6 +525,7 @@ class Member:
             on_hello=self._on_hello,
             boots=self._fencing.boots,
             kind=self.kind,
+            cluster_level=lambda: self.identity.level,
             succession=self._fencing.replaced.succession,
             forwarded=self.forwarded,
             status=self.status,
@@ -719,6 +722,10 @@ class Member:
         self._fencing.copy.contacted(peer)
         self._joined.note_hello(peer, hello.cluster_id)
         self._older_members.note_hello(peer.node_id, hello.release)
+
+    async def finish_upgrade(self, raft: Raft, wait_s: float, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:
+        """Take the last step of an upgrade through this engine (`upgrade.py`)."""
+        return await finish_upgrade(raft, self.identity.cluster, self.forming.ask, self.addresses, wait_s, expect)
 
     def other_members(self) -> dict[NodeId, NodeAddress]:
         """Return the other members. A node whose log is wiped or damaged takes those that it remembers."""

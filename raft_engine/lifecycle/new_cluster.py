@@ -190,7 +190,8 @@ def begin_with_backup(
     new_identity = _identity_for_restore(site, identity)
     replaced_clusters = (_replaced_by_backup(backup, identity),) if replaces else ()
     new_cluster_id = cluster_id or secrets.token_hex(CLUSTER_ID_BYTES)
-    new_identity = msgspec.structs.replace(new_identity, cluster_id=new_cluster_id, replaces=replaced_clusters)
+    level = backup.membership.membership.level
+    new_identity = msgspec.structs.replace(new_identity, cluster_id=new_cluster_id, replaces=replaced_clusters, level=level)
     retired = _begin_as_only_voter(site, kind, new_identity, base, lambda _scratch: reader.chunks())
     was_blank = identity is not None and not identity.has_promised
     if retired and was_blank:  # a blank node had no data to keep
@@ -352,7 +353,8 @@ def follow_plan(
     check_kind(site.directory, kind.machine)
     base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
     source = replay(site.directory, _end_of_chosen_log(plan), kind, _FILES, on_left_out if plan.skips_damaged else None)
-    return _begin_as_only_voter(site, kind, new_identity, base, source)
+    assert identity is not None, "the chosen node is a survivor"
+    return _begin_as_only_voter(site, kind, msgspec.structs.replace(new_identity, level=identity.level), base, source)
 
 
 def _replaced_by_plan(plan: RecoveryPlan) -> ReplacedCluster:

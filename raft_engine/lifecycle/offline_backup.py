@@ -13,6 +13,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from raft_engine import __version__
 from raft_engine.common.history_keys import HISTORY_PREFIX
 from raft_engine.errors import StorageError
@@ -132,8 +134,10 @@ def _identity_of(directory: Path, files: Files) -> Identity:
 
 
 def _membership(directory: Path, identity: Identity, files: Files) -> StoredMembership:
+    """Return the members of the newest snapshot, with the level that the log may have reached since."""
     found = [meta.membership for meta, _chunks in readable_snapshots(directory, files)]
-    return max(found, key=lambda stored: stored.log_id, default=StoredMembership(BEFORE_LOG, identity.membership))
+    newest = max(found, key=lambda stored: stored.log_id, default=StoredMembership(BEFORE_LOG, identity.membership))
+    return replace(newest, membership=replace(newest.membership, level=max(newest.membership.level, identity.level)))
 
 
 def _last_written(directory: Path, files: Files) -> str:

@@ -20,6 +20,7 @@ from raft_engine.management.audit import AuditLog
 from raft_engine.management.protocol.access import Security
 from raft_engine.storage.directory.disk_usage import DiskUsage
 from raft_engine.storage.directory.retired import Retired
+from raft_engine.store_access.admission import Admission
 from raft_engine.store_access.forwarded_keys import KeyForwarder
 from raft_engine.store_access.reserve import Reserve
 from raft_engine.store_access.store_reads import CountsReader
@@ -90,6 +91,7 @@ class NodeControl(Protocol):
     forwarder: KeyForwarder | None
     """Passes writes of keys to the leader. It is None without `has_store`, and before the first engine."""
     reserve: Reserve | None
+    admission: Admission | None
     """Keeps writes of keys from filling the disks. It is None like `forwarder`, and if it is switched off."""
     forwards_writes: bool
     """Whether writes of keys are forwarded even if the request does not ask for that."""

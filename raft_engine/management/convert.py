@@ -145,6 +145,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> stat
         free_bytes=free_bytes_of(node, counts),
         log_bytes=log_bytes,
         reserve=reserve_body(node),
+        upgrade_finished=_is_upgrade_finished(metrics),
         kv=status_reply.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes),
         run=None if counts.lock is None else counts.lock.summary(node.cluster_id, dt.datetime.now(dt.UTC)),
         out_of_service=metrics.out_of_service or None,
@@ -282,6 +283,14 @@ def _plain(value: object) -> object:
 
 def _address_body(address: NodeAddress) -> status_reply.Address:
     return status_reply.Address(raft=address.raft, management=address.management)
+
+
+def _is_upgrade_finished(metrics: RaftMetrics) -> bool | None:
+    """Return None if the node knows no members, or does not know yet whether the last step is committed."""
+    newest = metrics.membership.membership
+    if newest.is_empty or newest.level != metrics.committed_membership.membership.level:
+        return None
+    return newest.is_upgrade_finished
 
 
 def _recovery_body(metrics: RaftMetrics) -> status_reply.Recovery | None:

@@ -25,9 +25,11 @@ from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.state_note import read_note
 from raft_engine.storage.identity import Copied
 from raft_engine.storage.interface import StateMachine
+from raft_engine.store_access.admission import Admission
 from raft_engine.store_access.forwarded_keys import KeyForwarder, take_forwarded, take_forwarded_if_admitted
 from raft_engine.store_access.own_space import OwnSpace
 from raft_engine.store_access.reserve import Reserve
+from raft_engine.store_access.window_keeper import WindowKeeper
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.machine_kind import MachineKind
 from raft_engine.types.metrics import Alarm
@@ -88,17 +90,20 @@ class KeyValueHost(Host):
             own_space = OwnSpace(raft, node.store, node.data_dir, node.config.reserve_bytes)
             node.reserve = Reserve(raft, node.store, own_space, node.member.ask_status)
             self._tasks.start(node.reserve.run(), "raft-reserve")
+        window = WindowKeeper(raft, node.store)
+        self._tasks.start(window.run(), "raft-key-window")
+        node.admission = Admission(window, node.reserve)
         node.forwarder = KeyForwarder(
-            raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls, node.member.addresses, node.reserve
+            raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls, node.member.addresses, node.admission
         )
         self._tasks.start(Expirer(raft, node.store, node.expiry).run(), "raft-expiry")
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         node = self.node
-        if node.raft is None or node.reserve is None or node.reserve.admits(data):
+        if node.raft is None or node.admission is None or node.admission.admits(data):
             take_forwarded(node.raft, node.store, data, done)
         else:
-            self._tasks.start(take_forwarded_if_admitted(node.raft, node.store, node.reserve, data, done))
+            self._tasks.start(take_forwarded_if_admitted(node.raft, node.store, node.admission, data, done))
 
     async def close(self) -> None:
         self._close_forwarder()  # only now, so that the last requests of the endpoint get the leader's answers

@@ -51,6 +51,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.identity import DirectoryGoneError
 from raft_engine.storage.inspect.report import log_problems
 from raft_engine.storage.interface import StateMachine
+from raft_engine.store_access.admission import Admission
 from raft_engine.store_access.forwarded_keys import KeyForwarder
 from raft_engine.store_access.reserve import Reserve
 from raft_engine.store_access.room import ASK_ROOM
@@ -193,6 +194,7 @@ class Node:
         self.store: KeyValueStore = MemoryStore()
         self.forwarder: KeyForwarder | None = None
         self.reserve: Reserve | None = None
+        self.admission: Admission | None = None
         self.forwards_writes = config.forward_writes
         self.counts = CountsReader(self.data_dir.free_bytes, self.data_dir.log_bytes)
         self.expiry = ExpiryCounts()

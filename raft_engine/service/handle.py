@@ -17,6 +17,7 @@ from raft_engine.api.arguments import number
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.api.session import Session
+from raft_engine.api.trigger import WAIT_S
 from raft_engine.common.system.threads import in_daemon_thread
 from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, Stopped, refused
 from raft_engine.runtime.cross_thread import check_process
@@ -29,7 +30,7 @@ from raft_engine.storage.interface import StateMachine
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, ServerState
-from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, WriteOutcome
+from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, TriggerOutcome, WriteOutcome
 
 if TYPE_CHECKING:
     from raft_engine.service.forwarder import Forwarder
@@ -87,6 +88,7 @@ class ServiceRaft(Raft):
         self.forwarder: Forwarder
         self.look: Look
         self.ask_member: Callable[[NodeId, NodeAddress, int | None], Awaitable[bytes]]
+        self._finish_upgrade: Callable[[Raft, float], Awaitable[TriggerOutcome]]
         self.queries: QueryWatch
         """Runs the queries of callers that wait for a lock or a queue."""
         self.value_queries: QueryWatch
@@ -251,6 +253,28 @@ class ServiceRaft(Raft):
             return await self._home.run(lambda: self.read(function, timeout_s=timeout_s))
         await self.forwarder.until_readable(number("timeout_s", timeout_s))
         return await self.look(function)
+
+    async def finish_upgrade(self, *, wait_s: float = WAIT_S) -> TriggerOutcome:
+        """Take the last step of an upgrade, after which no earlier release can run in the cluster or open its data.
+
+        The step switches on the formats that the earlier release cannot read. Call it on the leader, once every member
+        runs this release. It may be repeated, and then returns on any node.
+
+        Args:
+            wait_s: How long to wait until the step is committed.
+
+        Returns:
+            The outcome. Its `changed` is false if the upgrade was finished before.
+
+        Raises:
+            ForwardToLeader: This node is not the leader; `leader_id` names it, if known.
+            OutcomeUnknown: Leadership was lost meanwhile. Repeat the call.
+            Refused: A member runs an earlier release or does not answer, or the members are being changed.
+            Fatal: The engine has stopped.
+        """
+        if not self._home.is_current:
+            return await self._home.run(lambda: self.finish_upgrade(wait_s=wait_s))
+        return await self._finish_upgrade(self, number("wait_s", wait_s))
 
     async def wait_admitted(self) -> None:
         """Wait until this node is a member of its cluster.

@@ -182,6 +182,7 @@ class ApplicationHost(Host):
         handle.queries = QueryWatch(handle, current_machine, self._results, is_timed=True)  # for locks and queues
         handle.value_queries = QueryWatch(handle, current_machine, self._results, is_timed=False)  # for `watch`
         handle.ask_member = node.member.ask_status
+        handle._finish_upgrade = node.member.finish_upgrade  # noqa: SLF001 (not for applications)
         handle.forwarder = Forwarder(
             handle,
             lambda: (node.cluster, node.cluster_id),

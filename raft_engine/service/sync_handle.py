@@ -10,12 +10,13 @@ from contextvars import ContextVar
 from typing import Any, Self, TypeVar
 
 from raft_engine.api.leader_watch import leading_term
+from raft_engine.api.trigger import WAIT_S
 from raft_engine.errors import RaftError, Stopped
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 from raft_engine.types.metrics import RaftMetrics
-from raft_engine.types.outcomes import WriteOutcome
+from raft_engine.types.outcomes import TriggerOutcome, WriteOutcome
 
 T = TypeVar("T")
 
@@ -105,6 +106,16 @@ class SyncRaft:
                 "a function passed to read() must not call the engine, because the engine waits for it; use the function's argument"
             )
         return self._thread.call(lambda: work(self.raft))
+
+    def finish_upgrade(self, *, wait_s: float = WAIT_S) -> TriggerOutcome:
+        """Take the last step of an upgrade on the leader, and wait up to `wait_s` until it is committed.
+
+        `ServiceRaft.finish_upgrade` describes the step and its errors.
+
+        Returns:
+            The outcome. Its `changed` is false if the upgrade was finished before.
+        """
+        return self.run(lambda raft: raft.finish_upgrade(wait_s=wait_s))
 
     def metrics(self) -> RaftMetrics:
         """Return the current metrics of the engine, or the last metrics if the engine has stopped."""

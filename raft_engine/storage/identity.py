@@ -35,9 +35,9 @@ from raft_engine.types.synced import Synced
 
 FILE_NAME: Final = "identity.json"
 LOCK_NAME: Final = "lock"
-FORMAT: Final = 2
-"""The format that is written if an older program must refuse the directory instead of ignoring new
-fields (`_needs_format_2`). Otherwise format 1 is written.
+FORMAT: Final = 3
+"""The newest format. A higher format is written only if an older program must refuse the directory instead of
+ignoring new fields (`_format_of`).
 """
 _INCARNATION_BITS: Final = 128
 
@@ -100,6 +100,8 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     """What a peer has found missing from this directory, if that is why `copied` is set."""
     accepted_at_boot: int = 0
     """The `boot_count` at the last `accept-copy`. What this node had synced until then is no longer held against it."""
+    level: int = 0
+    """The highest level (`types/levels.py`) of any membership that this node has stored. A wipe keeps it."""
 
     @property
     def has_promised(self) -> bool:
@@ -153,7 +155,14 @@ def save_identity(directory: Path, identity: Identity, files: Files) -> None:
 
 def encode_identity(identity: Identity) -> bytes:
     """Return the content of an identity's file."""
-    return checksummed_json.encode("identity", identity, FORMAT if _needs_format_2(identity) else 1)
+    return checksummed_json.encode("identity", identity, _format_of(identity))
+
+
+def _format_of(identity: Identity) -> int:
+    """Return the lowest format that keeps out every program which would misread the directory."""
+    if level := max(identity.level, identity.membership.level):
+        return 2 + level
+    return 2 if _needs_format_2(identity) else 1
 
 
 def _needs_format_2(identity: Identity) -> bool:

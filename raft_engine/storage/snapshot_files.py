@@ -183,6 +183,8 @@ class SnapshotFiles:
         self.rejection: Rejection | None = None
         self.on_newest: Callable[[SnapshotMeta], None] = lambda _meta: None
         """Called in the writing thread when a snapshot has become the newest, before the log is purged for it."""
+        self.before_membership: Callable[[StoredMembership], None] = lambda _stored: None
+        """Called with the membership of a received snapshot, before that snapshot is adopted."""
         with disk_errors("opening the snapshots", self.directory):
             self._start()
 
@@ -380,6 +382,7 @@ class SnapshotFiles:
             receiving = self._receiving
             if receiving is None or receiving.meta != meta or not receiving.is_verified:
                 raise StorageError(f"snapshot {meta.snapshot_id} was not received completely", path=str(self.directory))
+            self.before_membership(meta.membership)
             # Durability rests on this sync. That in `receive` only lets the cache be dropped, and precedes `check_file`.
             self._files.fsync(receiving.descriptor)
             self._close_transfer()

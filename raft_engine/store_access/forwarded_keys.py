@@ -28,7 +28,7 @@ from raft_engine.errors import (
 )
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed, decode_command
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.store_access.reserve import Reserve
+from raft_engine.store_access.admission import Admission
 from raft_engine.store_access.store_reads import check_can_apply
 from raft_engine.transport.address_book import AddressBook
 from raft_engine.transport.credentials import NodeTls
@@ -61,11 +61,11 @@ class KeyForwarder(WriteForwarder):
         cluster: Callable[[], tuple[str, str]],
         tls: NodeTls,
         addresses: AddressBook,
-        reserve: Reserve | None,
+        admission: Admission,
     ) -> None:
         super().__init__(raft, cluster, tls, addresses, no_leader=_no_leader)
         self._store = store
-        self._reserve = reserve
+        self._admission = admission
 
     @property
     def has_other_leader(self) -> bool:
@@ -95,8 +95,8 @@ class KeyForwarder(WriteForwarder):
 
     async def _write_here(self, data: bytes) -> WriteOutcome:
         check_can_apply(self.raft, self._store, data)
-        if self._reserve is not None and not self._reserve.admits(data):
-            answer = await self._reserve.admit(data)
+        if not self._admission.admits(data):
+            answer = await self._admission.admit(data)
             if isinstance(answer, Refusal):
                 raise Overloaded(answer)
             if answer is not None:
@@ -153,11 +153,11 @@ def take_forwarded(
 
 
 async def take_forwarded_if_admitted(
-    raft: Raft, store: KeyValueStore, reserve: Reserve, data: bytes, done: Callable[[WriteOutcome | Refusal], None]
+    raft: Raft, store: KeyValueStore, admission: Admission, data: bytes, done: Callable[[WriteOutcome | Refusal], None]
 ) -> None:
-    """Do the same as `take_forwarded`, for a command that may not fit on the disks."""
+    """Do the same as `take_forwarded`, for a command that may have to be refused."""
     try:
-        answer = await reserve.admit(data)
+        answer = await admission.admit(data)
     except Damaged as error:
         answer = Refusal(RefusalCode.TARGET_REFUSED, error.detail)
     except RaftError as error:

@@ -1,6 +1,6 @@
 """The disk reserve: the leader refuses a write that would grow the store, unless a quorum has room for it.
 
-Every write of a client passes `admits` or `admit` just before it is submitted. The usual write only takes its size from
+Every write of a client passes `admits` or `admit` just before it is submitted (`admission.py`). The usual write only takes its size from
 a *credit*, a small part of the room. The voters' rooms are consulted when the credit is used up.
 
 `own_space.py` measures a node's disk and frees space, `voter_rooms.py` collects the measurements on the leader, and
@@ -18,12 +18,11 @@ from typing import Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.system.tasks import wait_set
-from raft_engine.errors import Refused
 from raft_engine.kv.commands import BadCommand, Command, decode_command
 from raft_engine.kv.growth import Growth, adds_record, growth_of, only_adds_result
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.store_access.own_space import NEAR_BYTES, OwnSpace
-from raft_engine.store_access.store_reads import read_off_loop
+from raft_engine.store_access.store_reads import first_answer, read_off_loop
 from raft_engine.store_access.voter_rooms import AMPLE_BYTES, Ask, QuorumRoom, VoterRooms
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
@@ -136,7 +135,7 @@ class Reserve:
         if refusal is None:
             return None
         if command.idempotency_key is not None and refusal.code is RefusalCode.NO_SPACE:
-            answer = await self._first_answer(command.idempotency_key, data, timeout_s)
+            answer = await first_answer(self._raft, self._store, command.idempotency_key, data, timeout_s)
             if answer is not None:
                 return answer
         self.refused += refusal.code is RefusalCode.NO_SPACE
@@ -188,16 +187,6 @@ class Reserve:
         finally:
             self._waiting_bytes -= size_bytes
         return None
-
-    async def _first_answer(self, idempotency_key: bytes, data: bytes, timeout_s: float) -> WriteOutcome | Refusal | None:
-        """Return the answer to a repeated write without appending it, or None if the store does not remember its key."""
-        try:
-            await self._raft.read_index(timeout_s=timeout_s)  # a new leader may not have applied the first attempt yet
-        except Refused as error:
-            return Refusal(RefusalCode.NO_QUORUM, f"{error.refusal.detail}; nothing was written")
-        store = self._store
-        result = await read_off_loop(store, partial(store._result_of_repeat, idempotency_key, data))  # noqa: SLF001
-        return None if result is None else WriteOutcome(store.last_applied, result)
 
 
 def _no_space(quorum: QuorumRoom, size_bytes: int) -> Refusal:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from raft_engine.api.raft import Raft
@@ -18,9 +19,10 @@ from raft_engine.common.backup_record import RECORD_KEY, decode_record
 from raft_engine.common.history_keys import HISTORY_PREFIX
 from raft_engine.common.run_record import LOCK_KEY, Holder, decode_holder
 from raft_engine.common.system.threads import in_thread
-from raft_engine.errors import Damaged, RaftError
+from raft_engine.errors import Damaged, RaftError, Refused
 from raft_engine.kv.commands import Command, decode_command
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 T = TypeVar("T")
 
@@ -159,3 +161,15 @@ async def prefetch(store: KeyValueStore, key: bytes) -> None:
     if store.is_slow and not store.is_cached(key):
         with contextlib.suppress(Exception):  # the next read reports the error
             await in_thread(store.get, key)
+
+
+async def first_answer(
+    raft: Raft, store: KeyValueStore, idempotency_key: bytes, data: bytes, timeout_s: float
+) -> WriteOutcome | Refusal | None:
+    """Return the answer to a repeated write without appending it, or None if the store does not remember its key."""
+    try:
+        await raft.read_index(timeout_s=timeout_s)  # a new leader may not have applied the first attempt yet
+    except Refused as error:
+        return Refusal(RefusalCode.NO_QUORUM, f"{error.refusal.detail}; nothing was written")
+    result = await read_off_loop(store, partial(store._result_of_repeat, idempotency_key, data))  # noqa: SLF001
+    return None if result is None else WriteOutcome(store.last_applied, result)

@@ -308,7 +308,7 @@ class Link:
         self.identity.tls.failures.pop(self.peer.node_id, None)
         self.boot = reply.boots[0] if reply.boots else None
         self._attempt.was_established = True
-        connection.frames_from_now_on(self.deliver, FRAME_BYTES_MAX)
+        connection.frames_from_now_on(self.identity.while_recent(reply, self.deliver), FRAME_BYTES_MAX)
         dialed = self._dialed[connection]
         older = self.connection
         self.connection = connection

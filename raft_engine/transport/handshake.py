@@ -49,6 +49,7 @@ from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest
 from raft_engine.types.ids import Incarnation, Lineage, NodeId, PeerId
+from raft_engine.types.levels import LEVEL, why_too_old
 from raft_engine.types.replaced import Replaced
 from raft_engine.types.synced import Synced
 from raft_engine.types.unreadable import UNREADABLE
@@ -70,6 +71,7 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
         machine_kind: `store` or `application`, or "" if the dialer does not say what it runs.
         release: The version of raft_engine that the dialer runs, or "" for 0.9.0 and earlier. `version` is that of the wire.
         synced: How far the wanted node had come, as far as the dialer knows (`rollback_detection`).
+        level: The level of the dialer's program (`types/levels.py`).
     """
 
     version: int
@@ -85,6 +87,7 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
     machine_kind: str = ""
     release: str = ""
     synced: tuple[Synced, ...] = ()
+    level: int = 0
 
 
 class BootstrapHello(msgspec.Struct, frozen=True, tag="bootstrap"):
@@ -149,6 +152,7 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     is_unconfirmed: bool = False
     machine_kind: str = ""
     release: str = ""
+    level: int = 0
 
 
 class Answer(msgspec.Struct, frozen=True, tag="answer"):
@@ -273,6 +277,7 @@ class Identity:
     replaces: Callable[[], Replaced] = lambda: ()
     tls: NodeTls = field(default_factory=NodeTls)
     kind: KindCheck | None = None
+    cluster_level: Callable[[], int] = lambda: 0
 
     def __post_init__(self) -> None:
         pack_peer(self.me)  # raises if the id or the incarnation is malformed
@@ -292,6 +297,7 @@ class Identity:
             is_unconfirmed=own.is_unconfirmed,
             machine_kind=own.machine_kind,
             release=own.release,
+            level=own.level,
             synced=self.boots.held_against(wanted.node_id),
         )
 
@@ -307,6 +313,7 @@ class Identity:
             is_unconfirmed=self.boots.is_unconfirmed(),
             machine_kind=self.kind.announced if self.kind else "",
             release=__version__,
+            level=LEVEL,
         )
 
     def why_foreign(self, other: PeerHello | Welcome) -> str:
@@ -322,4 +329,18 @@ class Identity:
             return f"it belongs to cluster {other.cluster!r}, not {self.cluster!r}"
         if other.cluster_id and cluster_id and other.cluster_id != cluster_id:
             return f"it belongs to another cluster named {self.cluster!r} (id {other.cluster_id}, not {cluster_id})"
+        if too_old := why_too_old(other.level, self.cluster_level()):
+            return too_old
         return self.kind.why_refused(other.machine_kind) if self.kind else ""
+
+    def while_recent(self, other: PeerHello | Welcome, receive: Callable[[bytes], None]) -> Callable[[bytes], None]:
+        """Return a receiver of frames that ends the connection once the cluster's level is beyond the peer's program."""
+        if other.level >= LEVEL:
+            return receive
+
+        def checked(frame: bytes) -> None:
+            if too_old := why_too_old(other.level, self.cluster_level()):
+                raise TransportError(f"node {other.node_id} is refused: {too_old}")
+            receive(frame)
+
+        return checked

@@ -332,7 +332,8 @@ class Listener:
         self._close_predecessor(connection, hello, peer)
         self._by_peer[peer] = (connection, FrameWriter(me, peer))
         self._reported_boots[connection] = hello.boots
-        connection.frames_from_now_on(self._receiver_for(hello, peer, me), FRAME_BYTES_MAX)
+        receive = self.identity.while_recent(hello, self._receiver_for(hello, peer, me))
+        connection.frames_from_now_on(receive, FRAME_BYTES_MAX)
         connection.carries_appends = True
         connection.send(encode_handshake(self.identity.welcome()))
 

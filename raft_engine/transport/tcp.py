@@ -59,6 +59,7 @@ class TcpTransport:
         copies: Sends an early copy to a member that will be rebuilt. With None, such requests are refused.
         addresses: Knows the nodes that are not where the configuration says.
         kind: Refuses peers that run another kind of state machine.
+        cluster_level: Returns the level that a peer's program must have.
         status_only: Close all connections but those that ask for the status.
         dual_stack: Whether `[::]` also accepts IPv4. With None, it does not.
     """
@@ -82,6 +83,7 @@ class TcpTransport:
         addresses: AddressBook | None = None,
         tls: NodeTls | None = None,
         kind: KindCheck | None = None,
+        cluster_level: Callable[[], int] = lambda: 0,
         status_only: bool = False,
         dual_stack: DualStack | None = None,
         backoff_min_ms: int = 20,
@@ -97,7 +99,7 @@ class TcpTransport:
         self._succession = succession or Succession()
         get_cluster_id = cluster_id if callable(cluster_id) else lambda: cluster_id
         self._identity = Identity(
-            cluster, get_cluster_id, me, boots or Boots(), self._succession.replaces, tls or NodeTls(), kind
+            cluster, get_cluster_id, me, boots or Boots(), self._succession.replaces, tls or NodeTls(), kind, cluster_level
         )
         self._on_hello = on_hello
         self._addresses = addresses or AddressBook()

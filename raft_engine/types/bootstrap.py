@@ -112,3 +112,5 @@ class BootstrapReply(msgspec.Struct, frozen=True):
     """The kind of the node's state machine, as in the handshake between peers."""
     admits: bool = False
     """Whether the `asker` is a member, or has this leader's permission to return empty."""
+    level: int = 0
+    """The level of the node's program (`levels.py`)."""

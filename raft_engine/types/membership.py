@@ -12,6 +12,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raft_engine.types.ids import Incarnation, NodeId, PeerId
+from raft_engine.types.levels import LEVEL
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
 
@@ -31,18 +32,27 @@ Member = NodeAddress
 """Another name for `NodeAddress`, used with `open_raft`."""
 
 
-class Membership(msgspec.Struct, frozen=True):
+class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
     """The voters and learners of a cluster.
 
     Attributes:
         configs: One set of voters, or two during a change; each maps node ids to incarnations.
         learners: The incarnation of each member that receives the log but does not vote.
         nodes: The addresses of all members.
+        level: Which formats the members may use. It is 0 for as long as release 0.9.0 can be a member.
     """
 
-    configs: tuple[dict[NodeId, Incarnation], ...] = ()
-    learners: dict[NodeId, Incarnation] = msgspec.field(default_factory=dict)
-    nodes: dict[NodeId, NodeAddress] = msgspec.field(default_factory=dict)
+    # Every release must encode a first configuration to the same bytes, so only `level` may be omitted. msgspec would
+    # also omit a default that it can recognise, which the lambdas prevent.
+    configs: tuple[dict[NodeId, Incarnation], ...] = msgspec.field(default_factory=lambda: ())
+    learners: dict[NodeId, Incarnation] = msgspec.field(default_factory=lambda: {})  # noqa: PIE807
+    nodes: dict[NodeId, NodeAddress] = msgspec.field(default_factory=lambda: {})  # noqa: PIE807
+    level: int = 0
+
+    @property
+    def is_upgrade_finished(self) -> bool:
+        """Whether the members may use every format of this release, so that no earlier release can be a member."""
+        return self.level >= LEVEL
 
     @property
     def is_empty(self) -> bool:
@@ -117,8 +127,8 @@ _decoder = msgspec.msgpack.Decoder(Membership)
 def encode_membership(membership: Membership) -> bytes:
     """Return the data of a membership entry; equal memberships give equal bytes."""
     configs = tuple(dict(sorted(config.items())) for config in membership.configs)
-    ordered = Membership(configs, dict(sorted(membership.learners.items())), dict(sorted(membership.nodes.items())))
-    return _encoder.encode(ordered)
+    learners, nodes = dict(sorted(membership.learners.items())), dict(sorted(membership.nodes.items()))
+    return _encoder.encode(Membership(configs, learners, nodes, membership.level))
 
 
 def decode_membership(data: bytes) -> Membership:
@@ -133,6 +143,6 @@ def decode_membership(data: bytes) -> Membership:
         raise msgspec.ValidationError(str(error)) from error
 
 
-def uniform(voters: Iterable[PeerId], nodes: dict[NodeId, NodeAddress]) -> Membership:
+def uniform(voters: Iterable[PeerId], nodes: dict[NodeId, NodeAddress], level: int = 0) -> Membership:
     """Return a configuration that is not joint, and so has one voter set. It has no learner."""
-    return Membership(({peer.node_id: peer.incarnation for peer in sorted(voters)},), {}, nodes)
+    return Membership(({peer.node_id: peer.incarnation for peer in sorted(voters)},), {}, nodes, level)

@@ -185,6 +185,39 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
     )
 
 
+def finish_upgrade(session: Session, observed: Observation) -> Action:
+    """Raise the level in the membership, which switches on the formats that the earlier release cannot read."""
+    _require_leader_and_members(session, observed, [])
+    action = _change(
+        session,
+        observed,
+        name="finish_upgrade",
+        what=f"finish the upgrade of cluster {observed.cluster}",
+        requested=requests.Request(),
+        voters=observed.membership.voters,
+        rules=[] if observed.is_upgrade_finished else [_check_all_upgraded(observed)],
+        send=lambda expect: session.engine.finish_upgrade(expect=expect, wait_s=wait_s(session)),
+        is_done=lambda after: after.is_upgrade_finished,
+        done="the upgrade is finished",
+        further_steps=[
+            "the earlier release can then neither open the nodes' data nor join the cluster; this cannot be undone"
+        ],
+    )
+    return replace(action, tier=Tier.SEVERE)
+
+
+def _check_all_upgraded(observed: Observation) -> Finding:
+    """Refuse the last step while a member does not offer it. The leader asks the members that raftctl cannot reach."""
+    required = "every member runs the new release"
+    if earlier := [status.node_id for status in observed.of_members if status.upgrade_finished is None]:
+        measured = f"{node_list(earlier, 'has', 'have')} an earlier release, or no data yet"
+        return finding("all-upgraded", False, measured, required, hint=see("status", output="wide"))
+    if down := [node for node in observed.membership.members if not observed.is_up(node)]:
+        hint = Advice("start each member, or remove it", see("doctor"))
+        return finding("all-upgraded", False, f"{node_list(down, 'is', 'are')} down", required, hint=hint)
+    return finding("all-upgraded", True, "no member reports an earlier release", required)
+
+
 def _require_leader_and_members(session: Session, observed: Observation, nodes: Sequence[int]) -> None:
     """Raise an error if there is no leader (except in `explain`), or if one of the nodes is not a member."""
     leader_of(session, observed)

@@ -42,7 +42,16 @@ from raftctl.views.cluster import condition
 from raftctl.views.findings import rules_summary, rules_table
 
 _OF_THE_CLUSTER: Final = frozenset(
-    {"elect", "transfer_leader", "allow_next_revert", "add_learner", "set_address", "change_voters", "remove_member"}
+    {
+        "elect",
+        "transfer_leader",
+        "allow_next_revert",
+        "add_learner",
+        "set_address",
+        "change_voters",
+        "remove_member",
+        "finish_upgrade",
+    }
 )
 """The actions whose result is about the whole cluster, whichever node replied."""
 _FAILURES_OF_ONE_NODE: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.REFUSED, ExitCode.DEGRADED, ExitCode.MISMATCH})

@@ -13,6 +13,7 @@ ROLES: Final[Mapping[str, str]] = {
     **dict.fromkeys(("elect", "heartbeat", "snapshot", "transfer_leader", "save_backup"), "operate"),
     **dict.fromkeys(("purge_log", "allow_next_revert", "runtime_config", "start_raft", "remove_retired"), "admin"),
     **dict.fromkeys(("init", "restore", "add_learner", "set_address", "change_voters", "remove_member"), "admin"),
+    "finish_upgrade": "admin",
 }
 """The lowest role that each plan needs, by the plan's name. Runbooks declare `Runbook.role` instead."""
 

@@ -430,11 +430,17 @@ def _engine_versions(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _to_finish_upgrade(facts: DoctorInput) -> Advice:
     if facts.now.are_services:
-        return Advice("to finish the upgrade", Command("cluster apply", package=DIR))
+        return Advice("to upgrade the other nodes", Command("cluster apply", package=DIR))
     if facts.now.is_in_pods:
         return Advice(f"wait for the rollout; if it has halted, see {pods.SETTINGS}")
     restart = Command("rolling-restart", driver="command")
     return Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
+
+
+def _upgrade_finished(facts: DoctorInput) -> Iterator[Diagnosis]:
+    if facts.now.awaits_last_step:
+        evidence = "the upgrade is not finished, so whatever the earlier release cannot read is still switched off"
+        yield Diagnosis(Severity.WARN, evidence, Advice("once you no longer need the way back", Command("finish-upgrade")))
 
 
 def _unfinished_runs(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -468,6 +474,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "clocks": _clocks,
     "set-aside": _set_aside,
     "versions": _versions,
+    "upgrade-finished": _upgrade_finished,
     "backup": _backup,
     "preferred-leader": _preferred_leader,
 }

@@ -229,6 +229,9 @@ class HttpClusterClient:
         body = {"id": node, "raft": address.raft, "management": address.management}
         return self._act_on_leader("/v1/membership/addresses", body, expect, wait_s)
 
+    def finish_upgrade(self, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
+        return self._act_on_leader("/v1/membership/finish-upgrade", {}, expect, wait_s)
+
     def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> models.ActionReply:
         body = {"voters": list(voters), "retain": retain}
         return self._act_on_leader("/v1/membership/voters", body, expect, wait_s)

@@ -50,6 +50,7 @@ _NAMES: Final = {
     "membership/learners": "member add",
     "membership/voters": "set voters",
     "membership/addresses": "member set-address",
+    "membership/finish-upgrade": "finish-upgrade",
     "new-cluster": "backup restore",
     "backup": "backup save",
     "backup-stream": "backup save",

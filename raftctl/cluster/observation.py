@@ -610,6 +610,16 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return pod_at(address.management) if address is not None and not self.is_etcd else None
 
     @property
+    def is_upgrade_finished(self) -> bool:
+        """Whether a member knows that the last step of the upgrade is committed."""
+        return any(status.upgrade_finished for status in self.of_members)
+
+    @property
+    def awaits_last_step(self) -> bool:
+        """Whether all members that answer offer the last step of an upgrade, and the cluster has not taken it."""
+        return {status.upgrade_finished for status in self.of_members} == {False}
+
+    @property
     def are_services(self) -> bool:
         """Whether the nodes run under the systemd unit that `cluster apply` installs."""
         return any(status.deployment == SHIPPED for status in self.statuses)

@@ -337,9 +337,7 @@ def _why_forgotten(before: Position, cluster: str, revision: int) -> str:
     if before.cluster not in {"", cluster}:
         return "another cluster has answered its retry, as after a restore"
     passed = f"up to {revision - since:,}" if since else "an unknown number of"
-    return (
-        f"{passed} revisions passed before its retry, and the cluster remembers only {IDEMPOTENCY_KEYS_REMEMBERED:,} writes"
-    )
+    return f"{passed} revisions passed before its retry, and the cluster may remember only {IDEMPOTENCY_KEYS_REMEMBERED:,} writes"
 
 
 def _applied(reply: Reply) -> int | None:

@@ -13,11 +13,13 @@ import json
 import re
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
+from raft_engine.common.limits import IDEMPOTENCY_WINDOW_S
 from raft_engine.testing.sim.linearizability import ABSENT, Operation, check
 from raftctl.keys import Keys, Unavailable
 from tests.polling import DEADLINE_S
@@ -28,6 +30,8 @@ PAUSE_S: Final = 0.05
 REQUESTS_PER_KEY: Final = 150
 """All clients use one key at a time, and then move on, because the checker's work grows quickly with a key's history."""
 SPREAD: Final = 3
+LATE_BY_PUTS: Final = 20
+"""How many of its own puts a client makes before it repeats one."""
 
 ANY_WRITE: Final = "any write"
 NOT_FORWARDED: Final = "a write that is not forwarded"
@@ -94,6 +98,7 @@ class Client:
         self._record = clients.record
         self._name = f"{kind}-{node_id}"
         self._numbers = itertools.count()
+        self._to_repeat: deque[Operation] = deque()
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)
         self._keys = Keys(f"http://127.0.0.1:{port}", timeout_s=3)
         self._keys._store.page_keys = 1
@@ -173,6 +178,33 @@ class Client:
         elif any(reply.written == "maybe" for reply in replies):
             self._record.operations.append(write)
 
+    def late_retry(self, key: str) -> None:
+        """Put a value with an Idempotency-Key, and repeat a put from many requests ago."""
+        write = self._begin_write("put", key)
+        reply = self._put_with_key(write)
+        self._end_write(write, reply)
+        if reply.written != "no":
+            self._to_repeat.append(write)
+        self.repeat_puts(keep=LATE_BY_PUTS)
+
+    def repeat_puts(self, keep: int = 0) -> None:
+        """Repeat all but the latest puts of `late_retry`, and read their keys.
+
+        A repetition within the window is no operation of the history. So if it takes effect again, the read shows a value
+        that no order of the operations explains.
+        """
+        while len(self._to_repeat) > keep:
+            write = self._to_repeat.popleft()
+            repeated_at = time.monotonic()
+            self._put_with_key(write)
+            if time.monotonic() - write.called >= IDEMPOTENCY_WINDOW_S:
+                self._record.operations.append(Operation(self._name, "put", write.key, repeated_at, argument=write.argument))
+            self.read(write.key)
+
+    def _put_with_key(self, write: Operation) -> Reply:
+        path = f"/v1/kv/{write.key}?forward=proxy&timeout=3s"
+        return self._send([ANY_WRITE], "PUT", path, write.argument, idempotency_key=write.argument.decode())
+
     def _begin_write(self, action: str, key: str) -> Operation:
         value = f"{self._name}-{next(self._numbers)}".encode()
         return Operation(self._name, action, key, time.monotonic(), argument=value)
@@ -247,7 +279,18 @@ class Clients:
         self._clients = [
             Client(self, node_id, port, kind, forwards_by_setting=node_id in forwarding)
             for node_id, port in ports.items()
-            for kind in ("put", "batch", "spread", "swap", "read", "listing", "long_listing", "lease_read", "stale_read")
+            for kind in (
+                "put",
+                "batch",
+                "spread",
+                "swap",
+                "late_retry",
+                "read",
+                "listing",
+                "long_listing",
+                "lease_read",
+                "stale_read",
+            )
         ]
         self._threads = [threading.Thread(target=client.run, args=(self._stop,), daemon=True) for client in self._clients]
 
@@ -263,6 +306,12 @@ class Clients:
 
     def next_key(self) -> str:
         return f"key{next(self._requests) // REQUESTS_PER_KEY:05}"
+
+    def repeat_puts(self) -> None:
+        """Make the late retries that are still due. The clients must have stopped."""
+        for client in self._clients:
+            with closing(client._connection):
+                client.repeat_puts()
 
     def expect_exit(self, node_id: int) -> None:
         for client in self._clients:

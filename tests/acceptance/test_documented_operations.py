@@ -36,7 +36,7 @@ FOLLOWED = {
         *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
         *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade the operating system"),
     ],
-    "upgrade.md": ["Upgrade node by node", "The way back", "Older releases"],
+    "upgrade.md": ["Upgrade node by node", "Finish", "The way back", "Older releases"],
     "rejoin.md": ["rejoin-node", "Retired data"],
     "repairs.md": ["Automatic repairs", "On a timer"],
     "runbooks.md": [RESUMING, OWN],

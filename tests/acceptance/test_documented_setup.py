@@ -117,6 +117,7 @@ def test_timers_a_renewal_an_upgrade_and_the_way_back(page):
     assert cluster[1].software != earlier
     page.follow("upgrade.md", "The way back")
     assert cluster[1].software == earlier
+    page.follow("upgrade.md", "Finish")
 
 
 def test_a_node_moves_to_a_larger_disk(page):

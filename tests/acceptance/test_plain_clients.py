@@ -8,6 +8,7 @@ import pytest
 from raftctl.errors import ExitCode
 from tests.acceptance.cluster import CALM, STEADY, Cluster, Node, wait_until
 from tests.acceptance.conftest import ClusterMaker
+from tests.acceptance.keyed_puts import put_with_new_keys
 from tests.acceptance.peer_links import NO_NODE, Linked, linked_cluster
 from tests.acceptance.plain_clients import Clients
 from tests.acceptance.rejoining import SURE
@@ -135,3 +136,19 @@ def test_each_status_is_documented_the_history_is_linearizable_and_a_ready_node_
         clients.check_history()
     # The history proves little unless the clients have raced each other, and have met followers.
     assert {("swap", 200), ("swap", 412), ("put", 421), ("lease_read", 421)} <= clients.record.statuses
+
+
+def test_a_retry_after_more_than_65536_keyed_writes_and_a_crash_is_linearizable(make_cluster: ClusterMaker):
+    cluster = make_cluster(1)
+    cluster.begin()
+    node = cluster[1]
+    with Clients({1: node.management_port}, [1]) as clients:
+        for _ in range(10):
+            has_served = clients.watch()
+            wait_until(lambda has_served=has_served: has_served(1), "the node serves")
+    assert put_with_new_keys(node.management_port, 66_000) == 66_000
+    node.kill()
+    node.start()
+    cluster.leader()
+    clients.repeat_puts()
+    clients.check_history()

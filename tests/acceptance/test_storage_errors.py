@@ -228,7 +228,7 @@ def later_header(page: bytearray) -> None:
 
 
 def later_identity(page: bytearray) -> None:
-    page[:] = page.replace(b'"format":1', b'"format":3')
+    page[:] = page.replace(b'"format":3', b'"format":4')
 
 
 def changed(file: Path, change: Callable[[bytearray], None]) -> None:
@@ -253,7 +253,9 @@ def test_a_file_of_a_later_version_is_left_alone_and_reported(make_cluster):
         message = refused(node)
         numbers = re.search(r"format (\d)(?: of this file)? is newer than this program knows \((\d)\)", message)
         assert numbers is not None, pattern
-        assert numbers.groups() == (("3", "2") if change in {later_header, later_identity} else ("2", "1")), pattern
+        assert numbers.groups() == {later_identity: ("4", "3"), later_header: ("3", "2"), later_slots: ("2", "1")}[change], (
+            pattern
+        )
         assert str(file) in message
         assert "run the version that wrote it, or a later one" in message
         assert file.read_bytes() != sound

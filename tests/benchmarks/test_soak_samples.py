@@ -24,7 +24,7 @@ from benchmarks.soak_samples import (
     percentile,
     slope,
 )
-from raft_engine.kv.store import REMEMBERED_MAX
+from raft_engine.kv.key_window import KEYS_MIN
 
 
 def samples(name: str, values: Callable[[int], float], minutes: int = 60, restarts_at: int = 999) -> list[Sample]:
@@ -53,7 +53,7 @@ def test_without_two_moments_there_is_no_slope(points):
 
 def test_the_idempotency_keys_reach_their_limit_before_growth_is_judged():
     writes_per_s = RATE * (100 - MIX["read"] - MIX["lease read"]) / 100
-    assert writes_per_s * 60 * JUDGED_FROM_MINUTES / 2 >= REMEMBERED_MAX
+    assert writes_per_s * 60 * JUDGED_FROM_MINUTES / 2 >= KEYS_MIN
 
 
 def test_what_stays_is_flat():

@@ -20,7 +20,8 @@ from raft_engine.kv.commands import (
     encode_operations,
     encode_put,
 )
-from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore
+from raft_engine.kv.key_window import KEYS_MIN
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from tests.kv.entries import LEADER, TERM, Log, contents, digest, entry, new_store
@@ -172,10 +173,10 @@ def test_another_command_with_a_used_idempotency_key_is_not_reported_as_done(log
 @pytest.mark.slow
 def test_the_oldest_idempotency_key_is_forgotten_first():
     store = new_store()
-    writes = [encode_put(b"k", b"v", None, b"%d" % i) for i in range(REMEMBERED_MAX + 1)]
+    writes = [encode_put(b"k", b"v", None, b"%d" % i) for i in range(KEYS_MIN + 1)]
     store.apply([entry(i + 1, data) for i, data in enumerate(writes)])
-    assert store.remembered_count == REMEMBERED_MAX
-    end = REMEMBERED_MAX + 2
+    assert store.remembered_count == KEYS_MIN
+    end = KEYS_MIN + 2
     again = store.apply([entry(end, writes[1]), entry(end + 1, writes[0]), entry(end + 2, writes[0])])
     assert [done(2, duplicate=True), done(end + 1), done(end + 1, duplicate=True)] == again
 

@@ -170,8 +170,8 @@ def test_a_stream_of_another_log_id_is_refused(log):
 
 
 def test_a_stream_of_a_later_version_is_refused_as_such(log):
-    body = msgspec.msgpack.encode([0, 2, "whatever", "that", "means"])
-    with pytest.raises(NewerFormat, match="format 2"):
+    body = msgspec.msgpack.encode([0, 3, "whatever", "that", "means"])
+    with pytest.raises(NewerFormat, match="format 3"):
         restored([len(body).to_bytes(4, "little") + body], log.store.last_applied)
 
 

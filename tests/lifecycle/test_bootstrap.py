@@ -22,6 +22,7 @@ from raft_engine.types.bootstrap import (
     BootstrapState,
 )
 from raft_engine.types.ids import Incarnation, NodeId
+from raft_engine.types.levels import LEVEL
 from raft_engine.types.membership import uniform
 from tests.runtime.cluster import addresses, peer
 
@@ -81,7 +82,7 @@ async def test_all_members_start_with_one_configuration_that_names_their_incarna
     identities = [member.identity for member in town.members.values()]
     assert town.bootstrap_states() == ["started"] * 3
     assert [identity.membership for identity in identities] == [
-        uniform([peer(1), peer(2), peer(3)], addresses([1, 2, 3]))
+        uniform([peer(1), peer(2), peer(3)], addresses([1, 2, 3]), LEVEL)
     ] * 3
     assert len({identity.cluster_id for identity in identities}) == 1
     assert [member.starts for member in town.members.values()] == [1, 1, 1]

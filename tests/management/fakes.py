@@ -272,6 +272,7 @@ class FakeNode:
     is_removed = False
     forwarder = None
     reserve = None
+    admission = None
     forwards_writes = False
     application = None
     application_version = ""

@@ -130,7 +130,8 @@ def become(node, part):
 
     node.forwarder = SimpleNamespace(has_other_leader=part == "follower", outcome_of=forward)
     node.raft.write_answer = refused(RefusalCode.NOT_LEADER, leader=2) if part in {"follower", "deposed"} else None
-    node.reserve = SimpleNamespace(credit_bytes=0, admits=lambda _: part != "full", admit=refuse)
+    reserve = SimpleNamespace(credit_bytes=0, admits=lambda _: part != "full")
+    node.admission = SimpleNamespace(window=SimpleNamespace(is_full=False), reserve=reserve, admit=refuse)
 
 
 @pytest.mark.parametrize(

@@ -316,6 +316,6 @@ def _changes_of(exchange):
         leaves = "unvote" if body.get("retain") else "remove"
         wanted = set(body["voters"])
         return [*(("vote", node) for node in sorted(wanted - now)), *((leaves, node) for node in sorted(now - wanted))]
-    if path.startswith("membership/"):
+    if path.startswith("membership/") and kind != "finish-upgrade":
         return [("remove", int(kind)) if kind.isdecimal() else ("add" if kind == "learners" else "address", body["id"])]
     return [(kind, body.get("to", machine.id))]

@@ -229,6 +229,7 @@ DRAWS = {
     "member remove": (16, remove),
     "member start": (3, lambda world, rng: [node(world, rng)]),
     "member set-address": (3, set_address),
+    "finish-upgrade": (0.5, nothing),
     "runtime-config get": (2, nothing),
     "runtime-config set": (10, runtime_config),
     "rejoin-node": (30, rejoin),

@@ -319,6 +319,12 @@ def _start(world, command):
     return Promise({("start-raft", node)}, effects, asks="yes", is_sound=node in world.members)
 
 
+@promises("finish-upgrade")
+def _finish_upgrade(world, _command):
+    effects = {"the upgrade is finished": lambda: world.membership.is_upgrade_finished}
+    return Promise({("finish-upgrade", ANY)}, effects)
+
+
 @promises("member set-address")
 def _set_address(world, command):
     node, url = id_of(command.arguments[0]), command.arguments[0].rpartition(",")[2]

@@ -144,6 +144,7 @@ CASES = [
     Case("member remove 4", 2, YES, lambda c: c.learners == [], with_learner),
     Case("member start 3", 2, YES, lambda c: c.all_run(), with_stopped_engine),
     Case(f"replace-node 3 --with {NEW}", 2, NAME, lambda c: sorted(c.voters) == [1, 2, 4]),
+    Case("finish-upgrade", 2, NAME, lambda c: c.nodes[1]["upgrade_finished"], lambda c, _: c.await_last_step()),
     Case("rolling-restart", 2, YES, lambda c: c.starts() == [2, 2, 2]),
     Case("drain 1", 2, YES, lambda c: c.leader != 1),
     Case("kv delete --prefix 'a '", 2, NAME, lambda c: not c.keys, with_files),

@@ -170,6 +170,7 @@ class FakeCluster:
             fatal_code=None,
             free_bytes=10**11,
             kv=status_reply.KeyValueCounts(keys=0, bytes=0),
+            upgrade_finished=True,
         )
         return json.loads(msgspec.json.encode(status))
 
@@ -206,6 +207,11 @@ class FakeCluster:
         self.lead(leader, term)
         for node in stopped:
             self.nodes[node]["state"] = "shutdown"
+
+    def await_last_step(self) -> None:
+        """Let the nodes report an upgrade that is not finished."""
+        for status in self.nodes.values():
+            status["upgrade_finished"] = False
 
     def add_learner(self, node: int = 4) -> None:
         self.learners.append(node)
@@ -445,6 +451,12 @@ class FakeCluster:
         self.moved[body["id"]] = {name: body[name] for name in ("raft", "management")}
         self.lead(node, self.nodes[node]["term"])
         return self.done(node, "set_address")
+
+    def _membership_finish_upgrade(self, node: int, _body: Json) -> httpx.Response:
+        changed = not self.nodes[node]["upgrade_finished"]
+        for status in self.nodes.values():
+            status["upgrade_finished"] = True
+        return self.done(node, "finish_upgrade", detail="the upgrade is finished", changed=changed)
 
     def _membership_voters(self, node: int, body: Json) -> httpx.Response:
         gone = [voter for voter in self.voters if voter not in body["voters"]]

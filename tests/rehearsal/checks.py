@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.programs import Failure
@@ -25,7 +25,12 @@ def digests_are_equal(cluster: Cluster) -> list[str]:
 
 def doctor_finds_no_problem(cluster: Cluster) -> list[str]:
     findings = cluster.findings()
-    return [f"doctor finds {one['rule']}: {one['evidence']}" for one in findings if one["severity"] != "info"]
+    return [f"doctor finds {one['rule']}: {one['evidence']}" for one in findings if is_problem(one)]
+
+
+def is_problem(finding: dict[str, Any]) -> bool:
+    """Return whether a finding needs a repair. An upgraded cluster may keep its way back."""
+    return finding["severity"] != "info" and finding["rule"] != "upgrade-finished"
 
 
 def clients_got_right_answers(cluster: Cluster) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -58,7 +59,7 @@ class Cluster:
         return self.depot.problems(max(times_s, default=0.0)) if self.depot else []
 
     def findings(self) -> list[Any]:
-        return self.operator.data("raftctl doctor")["findings"]
+        return json.loads(self.operator.type("raftctl doctor -o json || test $? = 10"))["data"]["findings"]
 
     def read_services(self) -> dict[int, Service]:
         return {node: Service.on(host, self.unit) for node, host in self.hosts.items()}

@@ -75,7 +75,7 @@ def test_an_unreadable_identity_is_damage(content, tmp_path):
 
 def test_a_later_format_is_refused():
     with pytest.raises(NewerFormat):
-        decode_identity(b'{"format":3,"checksum":"","identity":{}}', "identity.json")
+        decode_identity(b'{"format":4,"checksum":"","identity":{}}', "identity.json")
 
 
 def test_a_save_cut_short_leaves_the_identity_before(tmp_path):

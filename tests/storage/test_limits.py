@@ -15,6 +15,7 @@ import pytest
 from raft_engine.errors import StorageFailed
 from raft_engine.kv.sqlite import connections
 from raft_engine.kv.sqlite.database import Database
+from raft_engine.kv.sqlite.tables import Window
 from raft_engine.lifecycle.retries import is_disk_full
 from raft_engine.storage.files import storage_failed
 from raft_engine.storage.log.segment_log import SegmentLog
@@ -36,7 +37,7 @@ def test_the_state_machine_names_quotas_and_limits_before_the_disk(tmp_path, lim
     database = Database(tmp_path / "state-1.db")
     items = {b"%d" % number: (bytes(4000), number) for number in range(100)}
     with pytest.raises(StorageFailed, match=r"hint: raise the quota or the limit on file sizes.*; otherwise the disk"):
-        database.write(items, [], log_id(1, 1), (0, 0))
+        database.write(items, [], log_id(1, 1), Window())
     database.close()
 
 
@@ -44,7 +45,7 @@ def test_the_state_machine_names_a_quota_that_only_errno_shows(tmp_path, limited
     database = Database(tmp_path / "state-1.db")
     monkeypatch.setattr(connections, "_SYSTEM", Mock(xGetLastError=lambda: (errno.EDQUOT, None)))
     with pytest.raises(StorageFailed, match="failed with EDQUOT") as failure:
-        database.write({b"k": (bytes(2 * LIMIT_BYTES), 1)}, [], log_id(1, 1), (0, 0))
+        database.write({b"k": (bytes(2 * LIMIT_BYTES), 1)}, [], log_id(1, 1), Window())
     assert is_disk_full(failure.value)
     database.close()
 

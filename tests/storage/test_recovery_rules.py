@@ -149,7 +149,7 @@ def newer_slots(name: str):
 
 def newer_identity(path: Path) -> None:
     data = (path / "identity.json").read_bytes()
-    (path / "identity.json").write_bytes(data.replace(b'"format":1', b'"format":3'))
+    (path / "identity.json").write_bytes(data.replace(b'"format":1', b'"format":4'))
 
 
 def newer_snapshot(path: Path) -> None:
@@ -172,7 +172,7 @@ def test_a_later_format_is_refused_by_name_and_left_alone(name: str, make_newer,
     before = contents(node)
     error = refusal(node, NewerFormat)
     assert error.path.endswith(name)
-    known = {SEGMENT: VERSION, "identity.json": 2, ".snap": 2}.get(name, 1)
+    known = {SEGMENT: VERSION, "identity.json": 3, ".snap": 2}.get(name, 1)
     assert f"knows ({known})" in str(error)
     assert "run the version that wrote it" in str(error)
     after = contents(node)

@@ -28,7 +28,7 @@ from raft_engine.kv.sqlite.tables import (
     write_meta,
     write_remembered,
 )
-from raft_engine.kv.stream import KeyBlock, decode_blocks
+from raft_engine.kv.stream import Head, KeyBlock, decode_stream
 from raft_engine.kv.views import Remembered
 from raft_engine.storage.files import FILE_MODE, Files, open_file
 from raft_engine.types.log_id import LogId
@@ -48,8 +48,10 @@ def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, file
     try:
         with open_file(files, path, create=True) as descriptor, closing(Builder(path)) as builder:
             synced = 0
-            for block in paced(decode_blocks(chunks, last_log_id)):
-                if isinstance(block, KeyBlock):
+            for block in paced(decode_stream(chunks, last_log_id)):
+                if isinstance(block, Head):
+                    builder.has_long_window = block.has_long_window
+                elif isinstance(block, KeyBlock):
                     builder.add_items(block.rows)
                 else:
                     builder.add_remembered(block.rows)
@@ -70,11 +72,13 @@ class Builder:
     Attributes:
         key_count: The number of keys so far.
         data_bytes: The size of keys and values so far.
+        has_long_window: What `finish` records as `Meta.has_long_window`.
     """
 
     def __init__(self, path: Path) -> None:
         self.key_count = 0
         self.data_bytes = 0
+        self.has_long_window = False
         self._remembered_count = 0
         descriptor = os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE)
         os.close(descriptor)
@@ -113,6 +117,7 @@ class Builder:
             data_bytes=self.data_bytes,
             window_to=self._remembered_count,
             format=new_format(),
+            has_long_window=self.has_long_window,
         )
         write_meta(self._connection, meta)
         self._connection.execute("COMMIT")  # `create_tables` began the transaction

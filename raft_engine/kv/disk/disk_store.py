@@ -62,8 +62,8 @@ from raft_engine.kv.plain_puts import keys_to_look_up, update_items
 from raft_engine.kv.read_cache import ITEM_BYTES, NOT_CACHED, NotCached
 from raft_engine.kv.sqlite.connections import WHEEL_HINT, damaged_database
 from raft_engine.kv.sqlite.database import Closed, Database, Pinned
-from raft_engine.kv.sqlite.tables import FORMAT, UNCHECKED_FORMAT, Field, Numbered, new_format
-from raft_engine.kv.store import MANY_OPERATIONS, REMEMBERED_MAX, KeyValueStore, Row
+from raft_engine.kv.sqlite.tables import FORMAT, UNCHECKED_FORMAT, Field, Numbered, Window, new_format
+from raft_engine.kv.store import MANY_OPERATIONS, KeyValueStore, Row
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.storage.backup_format import LeftOut
@@ -213,6 +213,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """The number of the oldest idempotency key that is remembered."""
         self.window_to = meta.window_to
         """The number that the next idempotency key gets."""
+        self._has_long_window = meta.has_long_window
         self._unused_idempotency_keys: set[bytes] = set()
         """Some keys that are neither in a layer nor in the database."""
         self.verifies_absence = meta.format != UNCHECKED_FORMAT
@@ -282,8 +283,12 @@ class DiskStore(KeyValueStore, SendsFile):
         if decoded is None and _is_mark(entry):
             self.source.apply_mark(entry.log_id)
             return None
+        ends_before = self.window_from + self.window_to
         result = super()._apply_other(entry, decoded)
-        if len(self._writer.now.layers[0].items) >= self.changes_max:
+        layer = self._writer.now.layers[0]
+        if self._has_long_window:  # a short window has too few pages to fill a disk
+            layer.window_changes += self.window_from + self.window_to - ends_before
+        if len(layer.items) + layer.window_changes >= self.changes_max:
             self._writer.freeze(entry.log_id)
         return result
 
@@ -621,6 +626,10 @@ class DiskStore(KeyValueStore, SendsFile):
         return self.window_to - self.window_from
 
     @property
+    def window(self) -> Window:
+        return Window(self.window_from, self.window_to, self._has_long_window)
+
+    @property
     def view_count(self) -> int:
         return self._views.count()
 
@@ -703,7 +712,9 @@ class DiskStore(KeyValueStore, SendsFile):
         layer.remembered[known.key] = Numbered(self.window_to, known)
         layer.size_bytes += len(known.key) + ITEM_BYTES
         self.window_to += 1
-        self.window_from = max(self.window_from, self.window_to - REMEMBERED_MAX)
+
+    def _keep_latest(self, count: int) -> None:
+        self.window_from = max(self.window_from, self.window_to - count)
 
     # --- views ------------------------------------------------------------------------------------
 

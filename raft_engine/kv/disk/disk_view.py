@@ -54,6 +54,10 @@ class DiskView:
         return self.pinned.remembered_count
 
     @property
+    def has_long_window(self) -> bool:
+        return self.pinned.has_long_window
+
+    @property
     def share_read(self) -> float:
         """The share of the keys that `blocks` has yielded."""
         if not self._pinned.done() or self._pinned.cancelled() or self._pinned.exception():

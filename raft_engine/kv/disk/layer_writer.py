@@ -42,7 +42,7 @@ from raft_engine.kv.disk.state_files import StateFiles
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.read_cache import ReadCache
 from raft_engine.kv.sqlite.database import VACUUM_PAGES, Database
-from raft_engine.kv.sqlite.tables import Numbered
+from raft_engine.kv.sqlite.tables import Numbered, Window
 from raft_engine.kv.views import Item
 from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.types.log_id import LogId
@@ -87,18 +87,20 @@ class Layer:
     changed.
     """
 
-    __slots__ = ("applied", "failure", "items", "jobs", "remembered", "size_bytes", "views", "window")
+    __slots__ = ("applied", "failure", "items", "jobs", "remembered", "size_bytes", "views", "window", "window_changes")
 
     def __init__(self) -> None:
         self.items: dict[bytes, Item | None] = {}
         """The changed items by key. None means that the key was deleted."""
         self.remembered: dict[bytes, Numbered] = {}
         """The results of the commands that have an idempotency key, by that key."""
+        self.window_changes = 0
+        """How many keys the layer adds to a long window, or removes from it. Each may rewrite a page of the index."""
         self.size_bytes = 0
         self.applied: LogId | None = None
         """The last entry of the layer. It is set when the layer is frozen, like `window`."""
-        self.window = (0, 0)
-        """The store's `window_from` and `window_to` after the entry `applied`."""
+        self.window = Window()
+        """The store's window of idempotency keys after the entry `applied`."""
         self.failure: RaftError | None = None
         """The error that interrupted a batch in this layer. Neither this layer nor a later one is written."""
         self.views: list[weakref.ref[DiskView]] = []
@@ -124,16 +126,15 @@ class Store(Protocol):
     """What the writer uses of its store. It sets `changes_max`, and reads the rest.
 
     Attributes:
-        window_from: The number of the oldest idempotency key that is remembered.
-        window_to: The number that the next idempotency key gets.
         changes_max: The number of changed keys or moved pages for which one commit has enough free space.
     """
 
     last_applied: LogId
-    window_from: int
-    window_to: int
     known_damage: KnownDamage
     changes_max: int
+
+    @property
+    def window(self) -> Window: ...
 
 
 class LayerWriter:
@@ -226,7 +227,7 @@ class LayerWriter:
         """End the newest layer with the entry `applied`, and begin a new layer."""
         layer = self.now.layers[0]
         layer.applied = applied
-        layer.window = (self._store.window_from, self._store.window_to)
+        layer.window = self._store.window
         self._frozen_bytes += layer.size_bytes
         self.now = msgspec.structs.replace(self.now, layers=(Layer(), *self.now.layers))
 
@@ -493,7 +494,7 @@ class LayerWriter:
         """Return whether a pause of the thread would delay a stop or the applying of entries."""
         return self.is_closed or self.is_beyond(SLOWING_BYTES)
 
-    def _vacuum(self, database: Database, applied: LogId, window: tuple[int, int], pages: int) -> None:
+    def _vacuum(self, database: Database, applied: LogId, window: Window, pages: int) -> None:
         """Shrink the file by empty commits of `pages` pages each, unless the next layer or a reader is in the way."""
         until = time.monotonic() + VACUUM_S
         while database.free_pages and not database.wal.held_back.size and time.monotonic() < until:

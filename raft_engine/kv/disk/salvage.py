@@ -114,6 +114,7 @@ def salvage(view: Pinned, target: Path) -> Gaps:
             are_keys_missing = builder.key_count < view.key_count
             lost_keys = copier.follow_index() if are_keys_missing else set()
             builder.add_remembered(copier.remembered())
+            builder.has_long_window = view.has_long_window
             builder.finish(view.last_applied)
     except (*ERRORS, OSError) as error:
         raise_translated(error, "saving the intact keys", target)

@@ -56,6 +56,7 @@ from raft_engine.kv.sqlite.tables import (
     Field,
     Meta,
     Numbered,
+    Window,
     checked_item,
     checked_remembered,
     create_tables,
@@ -246,7 +247,7 @@ class Database:
         changes: Mapping[bytes, Item | None],
         remembered: Sequence[Numbered],
         applied: LogId,
-        window: tuple[int, int],
+        window: Window,
         vacuum_pages: int = VACUUM_PAGES,
         is_urgent: Callable[[], bool] = lambda: True,
     ) -> None:
@@ -257,7 +258,7 @@ class Database:
 
         Args:
             remembered: The new results of commands with idempotency keys.
-            window: The `window_from` and `window_to` of `Meta` after the entry `applied`.
+            window: The window of idempotency keys after the entry `applied`.
             vacuum_pages: By at most how many free pages the file shrinks. SQLite fills each of them
                 with a page from the end of the file, and that page passes through the write-ahead log.
             is_urgent: While this returns false, a large transaction is passed to the disk gradually.
@@ -290,13 +291,13 @@ class Database:
         self._writer.autovacuum_pages(lambda *_: 0 if self.wal.held_back.size else vacuum_pages)
 
     def _write_rows(
-        self, changes: Mapping[bytes, Item | None], remembered: Sequence[Numbered], applied: LogId, window: tuple[int, int]
+        self, changes: Mapping[bytes, Item | None], remembered: Sequence[Numbered], applied: LogId, window: Window
     ) -> Meta:
         """Update the tables in the open transaction, and return the new `Meta`. The arguments are those of `write`."""
         writer = self._writer
         old = self.meta
         added_keys, added_bytes = write_items(writer, changes)
-        window_from, window_to = window
+        window_from, window_to, has_long_window = window
         if window_from != old.window_from:
             writer.execute("DELETE FROM remembered WHERE number < ?", (window_from,))
         write_remembered(writer, [numbered for numbered in remembered if numbered.number >= window_from])
@@ -307,6 +308,7 @@ class Database:
             window_from=window_from,
             window_to=window_to,
             format=old.format,
+            has_long_window=has_long_window,
             cluster_id=self._cluster_id_to_record(),
         )
         write_meta(writer, meta)
@@ -662,6 +664,10 @@ class Pinned:
     @property
     def remembered_count(self) -> int:
         return self.meta.window_to - self.meta.window_from
+
+    @property
+    def has_long_window(self) -> bool:
+        return self.meta.has_long_window
 
     def _verify_frames(self) -> None:
         if self._wal is not None and self._held_back_at_start is not None:

@@ -23,6 +23,8 @@ There are two formats:
 - In format 2, the last 8 bytes of each page are the checksum of SQLite's checksum VFS. Byte 20 of the file,
   which gives the reserved bytes of a page, is therefore 8. Each commit removes up to 256 free pages
   (`auto_vacuum = FULL`).
+
+A store with the long window (`key_window.py`) has the same tables, but stores 3 in place of 1, and 4 in place of 2.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 import apsw
@@ -55,6 +57,9 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 FORMAT: Final = 2
 UNCHECKED_FORMAT: Final = 1
 """The format without page checksums."""
+NEWEST_FORMAT: Final = 4
+"""How `FORMAT` is stored for a store with the long window."""
+_LONG_WINDOW_OFFSET: Final = NEWEST_FORMAT - FORMAT
 Field = bytes | int
 ROWS_PER_STATEMENT: Final = 64
 """The most rows in one statement. The GIL is released once per statement, so with many rows in a
@@ -94,6 +99,15 @@ class Meta(msgspec.Struct, frozen=True):
     format: int = FORMAT
     cluster_id: str = ""
     """The id of the cluster, or an empty string if it is not known."""
+    has_long_window: bool = False
+
+
+class Window(NamedTuple):
+    """The fields of `Meta` that describe the window of idempotency keys."""
+
+    window_from: int = 0
+    window_to: int = 0
+    is_long: bool = False
 
 
 class Numbered(msgspec.Struct, frozen=True, gc=False):
@@ -266,8 +280,10 @@ def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -
     if not is_intact:
         raise damaged_database("the row with the applied log id is altered", path)
     version, term, node_id, index, key_count, data_bytes, window_from, window_to = fields
-    if version > FORMAT:
-        raise NewerFormat(f"the database has format {version}; this program reads up to {FORMAT}", path=str(path))
+    if version > NEWEST_FORMAT:
+        raise NewerFormat(f"the database has format {version}; this program reads up to {NEWEST_FORMAT}", path=str(path))
+    if has_long_window := version > FORMAT:
+        version -= _LONG_WINDOW_OFFSET
     if version != UNCHECKED_FORMAT and verify:
         require_checksums(connection, path)
     return Meta(
@@ -278,12 +294,13 @@ def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -
         window_to=window_to,
         format=version,
         cluster_id=cluster_id,
+        has_long_window=has_long_window,
     )
 
 
 def write_meta(connection: apsw.Connection, meta: Meta) -> None:
     covered = [
-        meta.format,
+        meta.format + _LONG_WINDOW_OFFSET if meta.has_long_window else meta.format,
         meta.applied.term,
         meta.applied.node_id,
         meta.applied.index,

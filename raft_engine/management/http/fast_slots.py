@@ -20,8 +20,8 @@ from raft_engine.management.protocol.request_response import (
 from raft_engine.management.request_state import STATE_KEY, RequestState
 from raft_engine.management.routes.kv_replies import check_has_data, refused_read, write_timed_out
 from raft_engine.management.write_routing import FORWARD, route_write
+from raft_engine.store_access.admission import Admission
 from raft_engine.store_access.forwarded_keys import KeyForwarder, needs_leader
-from raft_engine.store_access.reserve import Reserve
 from raft_engine.store_access.store_reads import check_can_apply, prefetch
 from raft_engine.types.ids import Ticket
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
@@ -131,7 +131,7 @@ class Slot:
             forwarder = None
             if (node.forwards_writes or request.query.wants_proxy) and (forwarder := node.forwarder) is not None:
                 self.forwardable_write = data  # `on_write_outcome` may still have to forward it
-            if step := route_write(data, forwarder, node.reserve):  # anything but `SUBMIT`
+            if step := route_write(data, forwarder, node.admission):  # anything but `SUBMIT`
                 self._begin_task(step, data)
                 return
 
@@ -146,7 +146,7 @@ class Slot:
             self._reply(self.replies.encode_not_accepted(self.method, error))
 
     def _begin_task(self, step: int, data: bytes) -> None:
-        """Begin a write that has to wait for the leader or for the reserve."""
+        """Begin a write that has to wait for the leader or for its admission."""
         context = self.replies.context
         node = context.node
         raft = context.raft()  # raises if the engine has failed, which must not forward either
@@ -154,9 +154,9 @@ class Slot:
             assert node.forwarder is not None
             self.task = asyncio.create_task(self._forward(node.forwarder, data))
         else:
-            assert node.reserve is not None
+            assert node.admission is not None
             check_can_apply(raft, node.store, data)
-            self.task = asyncio.create_task(self._write_if_admitted(raft, node.reserve, data))
+            self.task = asyncio.create_task(self._write_if_admitted(raft, node.admission, data))
 
     def _read_stale(self) -> None:
         context = self.replies.context
@@ -182,9 +182,9 @@ class Slot:
         else:
             self._reply(self.replies.encode_problem(self.method, refusal_problem(outcome)))
 
-    async def _write_if_admitted(self, raft: Raft, reserve: Reserve, data: bytes) -> None:
+    async def _write_if_admitted(self, raft: Raft, admission: Admission, data: bytes) -> None:
         try:
-            answer = await reserve.admit(data, self.timeout_s)
+            answer = await admission.admit(data, self.timeout_s)
             self.task = None  # `time_out` applies again
             if answer is None:
                 check_can_apply(raft, self.replies.context.node.store, data)

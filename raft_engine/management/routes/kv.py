@@ -108,7 +108,7 @@ from raft_engine.management.routes.kv_table import (
     WRITE_QUERY,
 )
 from raft_engine.management.watchers import Selection
-from raft_engine.management.write_routing import ASK_RESERVE, FORWARD, route_write
+from raft_engine.management.write_routing import ASK_ADMISSION, FORWARD, route_write
 from raft_engine.runtime.yielding import Turns
 from raft_engine.store_access.forwarded_keys import needs_leader
 from raft_engine.store_access.store_reads import check_absence_is_proved, check_can_apply, prefetch, read_off_loop
@@ -476,14 +476,14 @@ class KeyValueRoutes:
         load = self._context.loads[state.credential]  # a refused write adds the name too, as on the fast path
         raft = self._context.raft()
         forwarder = self._context.node.forwarder if state.forwards else None
-        step = route_write(data, forwarder, self._context.node.reserve)
+        step = route_write(data, forwarder, self._context.node.admission)
         if step == FORWARD:
             assert forwarder is not None
             outcome = await forwarder.outcome_of(data, timeout_s)
         else:
             now = asyncio.get_running_loop().time
             deadline = now() + timeout_s
-            outcome = await self._write_here(raft, data, timeout_s, asks_reserve=step == ASK_RESERVE)
+            outcome = await self._write_here(raft, data, timeout_s, asks_admission=step == ASK_ADMISSION)
             if forwarder is not None and needs_leader(outcome):
                 outcome = await forwarder.outcome_of(data, deadline - now())
         if isinstance(outcome, Refusal):
@@ -495,17 +495,17 @@ class KeyValueRoutes:
         return outcome
 
     async def _write_here(
-        self, raft: Raft, data: bytes, timeout_s: float, *, asks_reserve: bool
+        self, raft: Raft, data: bytes, timeout_s: float, *, asks_admission: bool
     ) -> WriteOutcome | Refusal | None:
         """Return this node's answer to a write, or None if the time ran out."""
         if self._context.node.has_store:
             check_can_apply(raft, self._context.node.store, data)
-            if asks_reserve:
-                reserve = self._context.node.reserve
-                assert reserve is not None
+            if asks_admission:
+                admission = self._context.node.admission
+                assert admission is not None
                 now = asyncio.get_running_loop().time
                 begun = now()
-                if (answer := await reserve.admit(data, timeout_s)) is not None:
+                if (answer := await admission.admit(data, timeout_s)) is not None:
                     return answer
                 timeout_s = max(0.0, timeout_s - (now() - begun))
             outcome = await _submit_and_wait(raft, lambda done: raft.submit_write(data, done), timeout_s)

@@ -126,6 +126,19 @@ async def set_address(call: Call, body: schema.AddressRequest) -> Reply:
 
 
 @routes.action(
+    "POST /v1/membership/finish-upgrade",
+    Role.ADMIN,
+    "Take the last step of an upgrade, after which no earlier release can be a member. Every member must answer, "
+    "and run this release. Leader only.",
+    codes=("target_refused", "target_unreachable", *_CODES_OF_A_CHANGE),
+)
+async def finish_upgrade(call: Call) -> Reply:
+    raft = _leading(call)
+    outcome = await call.context.node.member.finish_upgrade(raft, call.wait_s, call.expect)
+    return acted(call, "finish_upgrade", {}, outcome)
+
+
+@routes.action(
     "DELETE /v1/membership/{id}",
     Role.ADMIN,
     "Remove a voter or a learner. Leader only.",

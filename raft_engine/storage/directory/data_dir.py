@@ -75,7 +75,7 @@ from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import NOBODY, Boot, LogIndex, NodeId, PeerId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.membership import encode_membership
+from raft_engine.types.membership import StoredMembership, encode_membership
 from raft_engine.types.replaced import KnownBoot, Replaced, merged
 from raft_engine.types.synced import Synced
 
@@ -111,6 +111,7 @@ _PROTECTED_FIELDS: Final = (
     "synced",
     "lacks",
     "accepted_at_boot",
+    "level",
 )
 """The fields of an identity that `DataDir.save_identity` ignores, because other methods change them."""
 BOOTS_KEPT: Final = 16
@@ -373,13 +374,17 @@ class DataDir:
                 segment_bytes=self._segment_bytes,
                 prepare_ahead=self._prepare_ahead,
                 before_first_segment=self._note_first_segment,
+                before_membership=self._note_level,
             )
             undo.callback(log.close)
             snapshots = SnapshotFiles(self.path, files=self._files, keep=self.snapshots_to_keep, early_copy=self.early_copy)
             undo.callback(snapshots.close)
+            snapshots.before_membership = self._note_level
             self._ensure_snapshot_of_purged(log, snapshots)
             if log.state().last.index > 0:
                 self.mark_log_created()
+            for stored in log.state().memberships:  # an earlier release may have stored one without knowing its level
+                self._note_level(stored)
             undo.pop_all()
         self._log = log
         self._snapshots = snapshots
@@ -567,6 +572,12 @@ class DataDir:
         with disk_errors("saving the identity", self.path):
             save_identity(self.path, changed, self._files)
         self._identity = changed
+
+    def _note_level(self, stored: StoredMembership) -> None:
+        """Shut out the programs that cannot read what may follow a membership, before that membership is stored."""
+        if stored.membership.level > self._identity.level:
+            with self._identity_lock:
+                self._save_identity(self._identity, level=max(stored.membership.level, self._identity.level))
 
     def _note_first_segment(self) -> None:
         """Mark the log as created, unless `ensure_first_entry` will do so after its sync."""

@@ -94,7 +94,7 @@ def begin_cluster(
     """
     incoming = begin_incoming(path, files)
     try:
-        membership = uniform([PeerId(identity.node_id, identity.incarnation)], {identity.node_id: address})
+        membership = uniform([PeerId(identity.node_id, identity.incarnation)], {identity.node_id: address}, identity.level)
         _save_hard_state(incoming, HardState(Vote(base.term, identity.node_id, committed=False)), files)
         with closing(SegmentLog(incoming, files=files, prepare_ahead=False)) as log:
             log.reset(base)

@@ -99,6 +99,7 @@ from raft_engine.types.entry import Entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import StoredMembership
 
 LOG_DIRECTORY: Final = "log"
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
@@ -157,6 +158,7 @@ class SegmentLog:
         prepare_ahead: bool = True,
         verified_bytes: int = VERIFIED_BYTES,
         before_first_segment: Callable[[], None] = lambda: None,
+        before_membership: Callable[[StoredMembership], None] = lambda _stored: None,
     ) -> None:
         """Open the log, verify the newest segment and as many earlier segments as the budget
         allows, and complete what a crash interrupted.
@@ -169,6 +171,7 @@ class SegmentLog:
             verified_bytes: How many bytes of the full segments are verified now, the newest first.
             before_first_segment: Called before the first segment is created, and when a snapshot
                 takes the place of the log. From then on a missing log is a loss.
+            before_membership: Called before an entry with a membership is written.
 
         Raises:
             Damaged: An acknowledged entry may be missing or altered.
@@ -186,6 +189,7 @@ class SegmentLog:
         self._prepare_ahead = prepare_ahead
         self._verified_bytes = verified_bytes
         self._before_first_segment = before_first_segment
+        self._before_membership = before_membership
         self._marks = LogMarks()
         self._segments: list[Segment] = []
         """The segments, oldest first. `_reader` shares this list, so it is changed only in place."""
@@ -287,11 +291,14 @@ class SegmentLog:
         # If restoring the retired log would lose these entries, the hard state must forbid it before they are written.
         self._hard_state.forbid_restore(entries[-1].index)
         self._hard_state.sync()
+        all_memberships = memberships_in(entries)
+        for stored in all_memberships:
+            self._before_membership(stored)
         while entries:
             segment = self._segment_with_room(len(entries[0].record))
             count = self._write(segment, [entry.record for entry in entries])
             written = entries if count == len(entries) else entries[:count]
-            memberships = memberships_in(written)
+            memberships = memberships_in(written) if all_memberships else []
             segment.outline.add(written, memberships)
             self._outline.add(written, memberships)
             self._last = written[-1].log_id

@@ -502,7 +502,10 @@ class Apply(Runbook):
         if is_recovering:
             others = [url for node, url in urls.items() if node not in members]
             return Advice("To finish the recovery", Command("recover finish", FILE, add=others))
-        return Advice(self._about_outsiders(observed, reports), self._about_members(observed, reports))
+        steps = [self._about_outsiders(observed, reports), self._about_members(observed, reports)]
+        if observed.awaits_last_step:
+            steps.append(Advice("To finish the upgrade, once you no longer need the way back", Command("finish-upgrade")))
+        return Advice(*steps)
 
     def _how_to_begin(self, reports: Mapping[int, Report]) -> Advice:
         if self.state.left or any(one.has_data for one in reports.values()):

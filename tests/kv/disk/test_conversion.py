@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from raft_engine.errors import StorageFailed
+from raft_engine.kv import key_window
 from raft_engine.kv.commands import Delete, Put
-from raft_engine.kv.disk import disk_store
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.sqlite.database import Pinned
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def kind(monkeypatch) -> None:
     """Only the disk here."""
-    monkeypatch.setattr(disk_store, "REMEMBERED_MAX", 3)
+    monkeypatch.setattr(key_window, "KEYS_MIN", 3)
 
 
 @pytest.fixture

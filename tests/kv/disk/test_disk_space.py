@@ -16,6 +16,7 @@ from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.disk.file_transfer import check_database
 from raft_engine.kv.prefix_deletion import next_deletion
 from raft_engine.kv.sqlite.database import VACUUM_PAGES, Database
+from raft_engine.kv.sqlite.tables import Window
 from raft_engine.types.log_id import LogId
 from tests.acceptance.mounts import leaving_free, small_disk
 from tests.kv.database_files import PAGE_BYTES, alter, execute, flip, free_pages
@@ -34,7 +35,7 @@ def kind(monkeypatch) -> None:
 
 
 def write(database, changes, vacuum_pages=VACUUM_PAGES):
-    database.write(changes, [], APPLIED, (0, 0), vacuum_pages)
+    database.write(changes, [], APPLIED, Window(), vacuum_pages)
 
 
 def with_free_pages(directory, count):

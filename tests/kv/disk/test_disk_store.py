@@ -25,13 +25,13 @@ from hypothesis import strategies as st
 
 from raft_engine.common.system.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, NewerFormat, Stopped, StorageFailed
+from raft_engine.kv import key_window
 from raft_engine.kv.commands import Applied, encode_put
 from raft_engine.kv.disk import disk_store, layer_writer, listing
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.sqlite import database
 from raft_engine.kv.sqlite.connections import raise_translated
-from raft_engine.kv.store import REMEMBERED_MAX
 from raft_engine.storage.files import NO_SPACE_ADVICE, Files
 from raft_engine.store_access.store_reads import prefetch
 from raft_engine.types.log_id import BEFORE_LOG
@@ -123,7 +123,7 @@ def test_a_repeated_command_is_recognised_after_a_restart(open_store):
 
 
 def test_what_was_forgotten_stays_forgotten_on_the_disk(open_store, monkeypatch):
-    monkeypatch.setattr(disk_store, "REMEMBERED_MAX", 3)
+    monkeypatch.setattr(key_window, "KEYS_MIN", 3)
     log = Log(open_store())
     for number in range(5):
         log.put(b"k", b"v", None, b"once%d" % number)
@@ -134,7 +134,6 @@ def test_what_was_forgotten_stays_forgotten_on_the_disk(open_store, monkeypatch)
     after = Log(open_store())
     assert after.store.remembered_count == 3
     assert Applied(TERM, LEADER, 4, duplicate=True) == after.put(b"k", b"v", None, b"once3")
-    assert REMEMBERED_MAX > 3
 
 
 def test_its_files_are_private(open_store, tmp_path):
@@ -414,10 +413,10 @@ def test_missing_rows_are_noticed_by_a_snapshot(open_store, tmp_path):
 
 
 def test_a_later_format_is_refused(open_store, tmp_path, monkeypatch):
-    monkeypatch.setattr("raft_engine.kv.sqlite.tables.FORMAT", 3)
+    monkeypatch.setattr("raft_engine.kv.sqlite.tables.FORMAT", 5)
     open_store().close()
     monkeypatch.undo()
-    with pytest.raises(NewerFormat, match=r"format 3\b.*up to 2"):
+    with pytest.raises(NewerFormat, match=r"format 5\b.*up to 4"):
         open_store()
 
 

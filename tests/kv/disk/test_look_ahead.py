@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from raft_engine.errors import Damaged
-from raft_engine.kv import memory_store
+from raft_engine.kv import key_window
 from raft_engine.kv.commands import Applied, Condition, encode_delete, encode_put
 from raft_engine.kv.disk import disk_store, layer_writer
 from raft_engine.kv.disk.disk_store import DiskStore
@@ -58,8 +58,7 @@ def test_a_repetition_is_a_duplicate(store, repeated, is_written):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_results_and_digest_are_those_of_the_store_in_memory(store, monkeypatch, seed):
-    for module in (disk_store, memory_store):
-        monkeypatch.setattr(module, "REMEMBERED_MAX", 100)
+    monkeypatch.setattr(key_window, "KEYS_MIN", 100)
     draw = random.Random(seed)
     sent = [b"no command"]
 

@@ -17,6 +17,7 @@ from raft_engine.kv.disk.file_transfer import check_database
 from raft_engine.kv.disk.inspection import describe_state_machine
 from raft_engine.kv.sqlite import connections
 from raft_engine.kv.sqlite.database import Database
+from raft_engine.kv.sqlite.tables import Window
 from raft_engine.types.log_id import LogId
 from tests.acceptance.mounts import failing_calls
 
@@ -32,14 +33,14 @@ def kind() -> None:
 @pytest.fixture
 def path(tmp_path):
     with closing(Database(tmp_path / "state-1.db")) as database:
-        database.write(ITEMS, [], APPLIED, (0, 0))
+        database.write(ITEMS, [], APPLIED, Window())
     return database.path
 
 
 def read_in_every_way(path, revision):
     with closing(Database(path)) as database, closing(database.pinned()):
         assert all(map(database.get, ITEMS))
-        database.write({b"key19": (b"w" * 6000, revision)}, [], LogId(1, 1, revision), (0, 0))
+        database.write({b"key19": (b"w" * 6000, revision)}, [], LogId(1, 1, revision), Window())
         assert all(map(database.get, ITEMS))
         for read in (lambda view: view.check_structure(), lambda view: list(view.blocks())):
             with closing(database.pinned()) as view:
@@ -79,7 +80,7 @@ def test_beside_held_frames_both_files_are_read_by_a_call_that_releases_the_gil(
         return pread(descriptor, count, offset)
 
     with closing(Database(path)) as database, closing(database.pinned()):
-        database.write({b"new": (b"v", 1)}, [], APPLIED, (0, 0))
+        database.write({b"new": (b"v", 1)}, [], APPLIED, Window())
         monkeypatch.setattr(os, "pread", failing)
         with pytest.raises(StorageFailed) as failed:
             database.get(b"key07")
@@ -111,4 +112,4 @@ def test_the_lock_of_another_program_is_named_as_the_cause(path):
         other.execute("BEGIN IMMEDIATE")
         database._writer.set_busy_timeout(0)
         with pytest.raises(StorageFailed, match="other program"):
-            database.write({}, [], APPLIED, (0, 0))
+            database.write({}, [], APPLIED, Window())

@@ -14,6 +14,7 @@ import pytest
 from raft_engine.errors import Damaged
 from raft_engine.kv.sqlite import write_ahead_log
 from raft_engine.kv.sqlite.database import Database
+from raft_engine.kv.sqlite.tables import Window
 from tests.kv.database_files import PAGE_BYTES, flip
 from tests.kv.entries import entry
 
@@ -56,7 +57,7 @@ def in_writing_thread(call, *arguments):
 def put(database, keys, value_bytes=40):
     index = database.meta.applied.index + 1
     database._writer.release_memory()  # as in a store that is larger than the cache
-    database.write(dict.fromkeys(keys, (b"v" * value_bytes, index)), [], entry(index, b"").log_id, (0, 0))
+    database.write(dict.fromkeys(keys, (b"v" * value_bytes, index)), [], entry(index, b"").log_id, Window())
 
 
 def bytes_read_by(call, *arguments):

@@ -19,6 +19,7 @@ from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.disk.file_transfer import check_database
 from raft_engine.kv.disk.inspection import describe_state_machine
 from raft_engine.kv.sqlite import connections, tables
+from raft_engine.kv.sqlite.tables import Window
 from tests.kv.database_files import PAGE_BYTES, alter, flip, without_checksums
 from tests.kv.entries import Log, digest
 from tests.polling import wait_until
@@ -106,7 +107,7 @@ def test_a_file_that_is_cut_within_a_page_gives_no_wrong_answer_and_is_not_writt
             os.truncate(path, size)
             assert wrong_answers(damaged, expected) == []
             with pytest.raises(Damaged):
-                damaged._writer.now.database.write({b"key": (b"v", 9)}, [], damaged.last_applied, (0, 1))
+                damaged._writer.now.database.write({b"key": (b"v", 9)}, [], damaged.last_applied, Window(0, 1))
 
 
 @pytest.mark.slow

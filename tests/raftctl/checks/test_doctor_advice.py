@@ -337,6 +337,7 @@ CASES = {
             set_aside={"detail": "receipts", "hint": "deploy one version on all members"}
         )
     },
+    "upgrade-finished": {"an upgrade without its last step": lambda w: w.await_last_step()},
     "versions": {
         "an older node": older_node,
         "a deploy": lambda w: [status.update(application=f"v{node % 2}") for node, status in w.nodes.items()],

@@ -45,6 +45,7 @@ REFUSED = [
     f"no quorum; replace-node 3 --with {NEW}",
     "node 2 is down; rolling-restart",
     "no quorum; drain 1",
+    "no quorum; finish-upgrade",
     "kv put k v --confirm prod",
     "kv put k v; kv put k w --if-absent",
     "kv put k v; kv put k w --if-revision 1",

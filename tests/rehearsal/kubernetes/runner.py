@@ -11,10 +11,11 @@ docs/internals/testing.md lists what the lab cannot show.
 
 from __future__ import annotations
 
+import json
 import time
 from typing import Final
 
-from tests.rehearsal.checks import SHOWN_MAX
+from tests.rehearsal.checks import SHOWN_MAX, is_problem
 from tests.rehearsal.kubernetes.events import EVENTS, WITHOUT_KEYS
 from tests.rehearsal.kubernetes.lab import LOGS, RAFTCTL, Lab
 from tests.rehearsal.programs import Failure, require
@@ -60,5 +61,5 @@ def _check_writes(lab: Lab) -> tuple[str, str, list[str]]:
 
 
 def _problems_of_doctor(lab: Lab) -> list[str]:
-    findings = lab.raftctl("doctor")["findings"]
-    return [f"doctor finds {one['rule']}: {one['evidence']}" for one in findings if one["severity"] != "info"]
+    findings = json.loads(lab.operator.type(f"{RAFTCTL} doctor -o json || test $? = 10"))["data"]["findings"]
+    return [f"doctor finds {one['rule']}: {one['evidence']}" for one in findings if is_problem(one)]
