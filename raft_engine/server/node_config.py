@@ -98,7 +98,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     tls: TlsSettings | None = None
     tokens_file: Path | None = None
     scrub_interval_s: int = SCRUB_INTERVAL_S
-    forward_writes: bool = False
+    forward_writes: bool = True
     dual_stack: bool | None = None
     """Whether a port on `[::]` also accepts IPv4. With None, it does so if it is protected."""
     served_class: str | None = None
@@ -201,7 +201,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         snapshots_to_keep=_snapshots_to_keep(document),
         scrub_interval_s=_scrub_interval_s(document),
         reserve_bytes=_reserve_bytes(document),
-        forward_writes=_optional(_table(document, "kv"), "kv.forward_writes", bool) or False,
+        forward_writes=_optional(_table(document, "kv"), "kv.forward_writes", bool) is not False,
         security=security,
         alarms=(*data_dir_alarms, *tokens_alarms),
         tls=tls,

@@ -49,7 +49,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         "the key-value store",
     ),
     "kv.forward_writes": Setting(
-        "Pass writes of keys on to the leader instead of replying 421, so that clients can use a load balancer.", "false"
+        "[Pass writes of keys on to the leader](balancers.md#forward-writes). With `false`, a follower replies 421.", "true"
     ),
     "kv.reserve_bytes": Setting(
         "The [disk space that puts must leave free](limits.md#the-disk-reserve), at least 32 MiB. 0 switches the reserve off.",

@@ -63,6 +63,8 @@ class _CommandCaller(Caller):
         headers = dict(request.headers)
         if request.is_write:
             headers["idempotency-key"] = call.request_id
+        if request.method != "GET" and (follower := self.members.follower_at(url)):
+            headers["x-raft-node"] = str(follower)  # a node that is named refuses at once, instead of forwarding
         # At a balancer, the request names the leader, and is repeated until it reaches that node.
         leader = self.members.leader
         send = partial(send_to_node, self.http, leader) if leader and url in self.nodes.balancers else self.http.send
@@ -227,8 +229,8 @@ class EngineClient(HttpClusterClient):
 
         Args:
             only: Leave out the permanent keys.
-            timed: Prefer the leader's page if a key expires. Each node counts a ttl from its own start at the earliest,
-                and the leader's count decides.
+            timed: Prefer the leader's page if a key expires. Each node keeps its own count of a ttl, and the
+                leader's count decides.
 
         Raises:
             CtlError: `not_supported` if the page does not say which keys expire.

@@ -83,6 +83,11 @@ class Members(Endpoints):
         """Where the last known leader is reached."""
         return self._reached_at.get(self.leader, self.member_urls.get(self.leader))
 
+    def follower_at(self, url: str) -> int:
+        """Return the node that names a URL as its own, unless it is the last known leader. Otherwise return 0."""
+        node = self._advertised_by.get(url, 0)
+        return 0 if node == self.leader else node
+
     def _find_leader_url(self, call: Call) -> str | None:
         return self.leader_url if call.needs_leader else None
 

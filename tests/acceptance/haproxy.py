@@ -33,13 +33,13 @@ def block(heading: str, language: str) -> str:
 
 def node_settings() -> str:
     """Return the settings of the page, for the end of a file whose last section is `[security]`."""
-    return block("HAProxy", "toml").replace("10.0.0.9", "127.0.0.1") + block("Forward writes", "toml")
+    return block("HAProxy", "toml").replace("10.0.0.9", "127.0.0.1")
 
 
 def prepare_nodes(cluster: LivedIn) -> None:
     """Give the nodes the settings of the page."""
     for node in cluster:
-        if "forward_writes" not in node.extra:
+        if "trusted_proxies" not in node.extra:
             node.extra += node_settings()
             cluster.write_config(node)
             node.terminate()

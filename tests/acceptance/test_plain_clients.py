@@ -116,8 +116,9 @@ class Disturbances:
 def test_each_status_is_documented_the_history_is_linearizable_and_a_ready_node_serves(make_cluster: ClusterMaker):
     def make_forwarding(count: int, **raft: int | bool) -> Cluster:
         cluster = make_cluster(count, **raft)
-        for node_id in FORWARDING:
-            cluster[node_id].extra = "[kv]\nforward_writes = true\n"
+        for node in cluster:
+            if node.node_id not in FORWARDING:
+                node.extra = "[kv]\nforward_writes = false\n"
         return cluster
 
     with linked_cluster(make_forwarding, **STEADY | CALM) as linked:

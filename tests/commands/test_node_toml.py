@@ -110,8 +110,8 @@ def test_a_further_machine_inherits_what_a_script_does_not_set(tmp_path, header)
 
 def test_a_further_machine_forwards_writes_like_the_others(tmp_path):
     folder, first = describe(tmp_path)
-    append(first / "node.toml", "[kv]\nforward_writes = true\n")
-    assert load_node_config(further_machine(folder)).forward_writes
+    append(first / "node.toml", "[kv]\nforward_writes = false\n")
+    assert not load_node_config(further_machine(folder)).forward_writes
 
 
 @pytest.mark.slow

@@ -50,13 +50,6 @@ def admit_balancer(operator: Shell, nodes: Iterable[int]) -> None:
         file.write_text(settings.replace("[security]\n", f"[security]\n{missing}"))
 
 
-def forward_writes(operator: Shell, nodes: Iterable[int]) -> None:
-    """Let the nodes forward all writes after the next `cluster apply`. The client for keys asks for that by itself."""
-    for node in nodes:
-        file = operator.home / f"{NAME}-{node}/node.toml"
-        file.write_text(f"{file.read_text()}\n{block(PAGE, 'Forward writes', 'toml')}")
-
-
 def configuration(nodes: Iterable[int]) -> str:
     """Return the manual's configuration, with the second frontend that the manual asks for raftctl."""
     text = block(PAGE, "HAProxy", "haproxy")

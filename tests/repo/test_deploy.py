@@ -205,7 +205,7 @@ def test_another_container_can_write_to_each_node_by_the_name_of_its_service():
     compose = yaml.safe_load(COMPOSE.read_text())
     for name, service in compose["services"].items():
         settings = tomllib.loads((COMPOSE.parent / f"{name}.toml").read_text())
-        assert (settings["security"]["allowed_hosts"], settings["kv"]["forward_writes"]) == ([name], True)
+        assert settings["security"]["allowed_hosts"] == [name]
         assert service["ports"] == [f"{settings['advertise']['management'].removeprefix('http://')}:9101"]
 
 

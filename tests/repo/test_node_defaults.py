@@ -25,8 +25,8 @@ INTENDED = {
     "exit_on_failure": {"dev": False, "unit": True, "image": True, "chart": True},
     # Clusters collect the logs of pods.
     "log_format": {"dev": "text", "unit": "text", "image": "text", "chart": "json"},
-    # Clients of containers cannot follow a redirect. Elsewhere they can, and released programs expect the status 421.
-    "kv.forward_writes": {"dev": None, "unit": None, "image": True, "chart": True},
+    # The chart states the default, because its Service needs forwarding with an image of 0.9.0 too.
+    "kv.forward_writes": {"dev": None, "unit": None, "image": None, "chart": True},
     # These two are for trying the product on one machine. `dev up --tls` adds certificates and tokens.
     "security.tokens": {"dev": None, "unit": True, "image": None, "chart": True},
     # A container listens on all its addresses, and other containers call it by the name of its service.

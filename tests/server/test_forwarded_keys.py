@@ -29,12 +29,11 @@ BOTH_PATHS = pytest.mark.parametrize("headers", [{}, {"x-anything": "1"}], ids=[
 
 @pytest.fixture
 async def cluster(tmp_path, monkeypatch):
-    """Nodes 1 and 2 have the setting, and node 3 does not."""
+    """Nodes 1 and 2 have the default, and node 3 has forwarding turned off."""
     monkeypatch.setattr(write_forwarder, "FORMER_LEADER_S", DEADLINE_S)
     cluster = Cluster(tmp_path, 3, 0, election_timeout_min_ms=400_000, election_timeout_max_ms=800_000)
-    for number in (1, 2):
-        path = cluster.files.path(number)
-        path.write_text(path.read_text() + "[kv]\nforward_writes = true\n")
+    path = cluster.files.path(3)
+    path.write_text(path.read_text() + "[kv]\nforward_writes = false\n")
     await cluster.start()
     nodes = cluster.nodes.values()
     await until(lambda: all(node.raft and len(node.raft._loop._engine.state.connected) == 2 for node in nodes))
@@ -61,7 +60,7 @@ def arrived(monkeypatch):
 
 
 @BOTH_PATHS
-async def test_a_follower_forwards_only_with_the_setting_or_on_request(cluster, headers):
+async def test_a_follower_forwards_by_default_or_on_request(cluster, headers):
     assert verdict(await put(cluster, 3, **headers)) == (421, "not_leader")
     for number, path in ((2, "k"), (3, "k?forward=proxy"), (1, "k")):
         reply = await put(cluster, number, path, b"%d" % number, **headers)
@@ -287,7 +286,7 @@ async def test_the_store_takes_no_forwarded_data_of_another_state_machine(cluste
 
 async def test_the_setting_takes_effect_when_the_engine_restarts(cluster):
     path = cluster.files.path(3)
-    path.write_text(path.read_text() + "[kv]\nforward_writes = true\n")
+    path.write_text(path.read_text().replace("forward_writes = false", ""))
     await cluster.nodes[3].stop_raft()
     assert verdict(await put(cluster, 3)) == (503, "raft_stopped")
     await cluster.nodes[3].start_raft()

@@ -58,6 +58,15 @@ def test_writes_and_lease_reads_go_to_the_leader_at_once(cluster, client):
     assert asked(cluster) == [2, 2, 2]
 
 
+def test_a_write_without_a_leader_names_each_node_so_that_none_holds_it(cluster, client):
+    cluster.lead(None)
+    client.observe()
+    with pytest.raises(CtlError):
+        put(client)
+    named = [headers["x-raft-node"] for headers in cluster.headers if "idempotency-key" in headers]
+    assert named == [*map(str, asked(cluster))] == ["1", "2", "3"]
+
+
 @pytest.mark.slow
 def test_no_write_of_a_runbook_is_refused(cluster, raftctl, refusals):
     raftctl("rejoin-node 3 --yes --confirm demo")

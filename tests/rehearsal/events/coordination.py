@@ -30,7 +30,7 @@ from tests.rehearsal.applications import (
     holders_in_turn,
     replayed,
 )
-from tests.rehearsal.balancer import SERVER_TIMEOUT_S, forward_writes
+from tests.rehearsal.balancer import SERVER_TIMEOUT_S
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.deployment import APPLY
 from tests.rehearsal.events import rejoins, triggers
@@ -70,9 +70,7 @@ def three_jobs(cluster: Cluster) -> str:
 def arrange(cluster: Cluster) -> list[Machine]:
     cluster.operator.type(inline(PAGE, INTRODUCTION, "raftctl token create", WORDS))
     direct, balanced = Machine("app1", cluster), Machine("app2", cluster)
-    forward_writes(cluster.operator, cluster.hosts)
     cluster.operator.type(APPLY)
-    cluster.services = cluster.read_services()  # the new settings have restarted the nodes
     direct.connect_to_nodes()
     balanced.connect_to(cluster.balancer)
     return [direct, balanced]
