@@ -41,6 +41,9 @@ STEP_MAX_S: Final = 1.0
 """The most time that one sample adds to the clock. So an outage, in which no owner can renew, hardly counts."""
 _DROPPED_TOGETHER: Final = 1024
 """Old samples are dropped in this number at least, because dropping moves all the others."""
+_SAVED_GAP_SHARE: Final = 1 / 32
+_SAVED_GAP_MIN_S: Final = 1.0
+"""A save leaves gaps between the samples, of this time or of that share of their age. So a day takes about 300 samples."""
 
 
 def encode_expiring_put(
@@ -60,31 +63,57 @@ def _bookkeeping(record: TtlRecord) -> list[Put]:
 
 
 class AgeClock:
-    """Bounds the age of every revision from below, for one engine of one node.
+    """Bounds the age of every revision from below, for one node.
 
     A *sample* says that the entries up to an index had been applied when this clock showed a certain time. The clock
     never runs faster than real time, so those entries are at least as old as the clock has advanced since.
     A day of samples takes at most 6 MiB.
 
+    Args:
+        ages: What `ages` has returned for an earlier engine. The time in between does not count.
+
     Attributes:
         now_s: The time on this clock.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, ages: Sequence[tuple[int, int]] = ()) -> None:
         self.now_s = 0.0
         self._sampled_at: float | None = None
         """The monotonic time of the last sample."""
-        self._indexes = array("q")
-        self._times_s = array("d")
+        self._indexes = array("q", [index for index, _ in ages])
+        self._times_s = array("d", [-age_ms / 1000 for _, age_ms in ages])
         self._dropping = Lock()
-        """Keeps the two arrays in step for `left_ms`."""
+        """Keeps the two arrays in step for other threads."""
+
+    @property
+    def last_index(self) -> int:
+        """The index of the newest sample, or 0."""
+        return self._indexes[-1] if self._indexes else 0
+
+    def ages(self) -> list[tuple[int, int]]:
+        """Return some samples as pairs of an index and an age in milliseconds, oldest first. Any thread may call this method.
+
+        The revisions of an omitted sample pass to the next newer one, which only makes them younger.
+        """
+        ages: list[tuple[int, int]] = []
+        with self._dropping:
+            position = len(self._times_s) - 1
+            while position >= 0:
+                time_s = self._times_s[position]
+                age_s = self.now_s - time_s
+                ages.append((self._indexes[position], int(age_s * 1000)))
+                if age_s >= TTL_MAX_S:
+                    break
+                gap_s = max(age_s * _SAVED_GAP_SHARE, _SAVED_GAP_MIN_S)
+                position = min(bisect_left(self._times_s, time_s - gap_s), position - 1)
+        return ages[::-1]
 
     def sample(self, applied: int, monotonic_s: float) -> None:
         """Advance the clock, and note the applied index. The caller must read the time after the index."""
         if self._sampled_at is not None:
             self.now_s += min(max(monotonic_s - self._sampled_at, 0.0), STEP_MAX_S)
         self._sampled_at = monotonic_s
-        if self._indexes and applied < self._indexes[-1]:  # the store was replaced by an older one
+        if applied < self.last_index:  # the store was replaced by an older one
             self.forget()
         if not self._indexes or applied > self._indexes[-1]:
             self._indexes.append(applied)

@@ -2,8 +2,8 @@
 
 A key never expires early, for three reasons:
 
-- The clock only bounds the age of a revision from below (`kv/expiry.py`). It belongs to one engine, because after
-  a wipe, a restore or a recovery, the same index may name a newer entry.
+- The clock only bounds the age of a revision from below (`kv/expiry.py`). A restarted engine resumes it
+  only if each index still names the same entry (`storage/directory/clock_file.py`).
 - Each deletion is conditional on the revision of the record that was found due. A renewal rewrites the record, so
   it does not matter how long the deletion takes to reach the log, or whether its author still leads.
 - The clock advances only after a linearizable read, that is, while an owner could have renewed its key.
@@ -24,12 +24,12 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.system.threads import in_thread
 from raft_engine.common.ttl_keys import FLAG_KEY
 from raft_engine.errors import RaftError
 from raft_engine.kv.commands import Applied, Condition, encode_delete
 from raft_engine.kv.expiry import (
     STEP_MAX_S,
-    AgeClock,
     ExpiryCounts,
     StoredRecord,
     encode_expiry,
@@ -38,10 +38,12 @@ from raft_engine.kv.expiry import (
 )
 from raft_engine.kv.prefix_deletion import YIELD_S
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.storage.directory.clock_file import ClockFile
 from raft_engine.store_access.store_reads import check_absence_is_proved, check_can_apply, read_off_loop
-from raft_engine.types.log_id import LogId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
 
 TICK_S = 0.25
+SAVE_EVERY_S = 3.0
 PAGE_RECORDS = 1000
 SCAN_PAUSE_FACTOR: Final = 7
 """The pause after reading records that are not due, in multiples of that read: it gets an eighth of the time."""
@@ -71,18 +73,29 @@ class Expirer:
     """The expiry of keys for one engine.
 
     Args:
+        counts: Its clock is that of this engine.
         monotonic: Returns the real time. The event loop's time would not do, because it may be the cached time at
             which the loop's present round began.
     """
 
     def __init__(
-        self, raft: Raft, store: KeyValueStore, counts: ExpiryCounts, monotonic: Callable[[], float] = time.monotonic
+        self,
+        raft: Raft,
+        store: KeyValueStore,
+        counts: ExpiryCounts,
+        file: ClockFile,
+        monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self._raft = raft
         self._store = store
         self._counts = counts
         self._monotonic = monotonic
-        self._clock = counts.clock = AgeClock()
+        self._clock = counts.clock
+        self._file = file
+        self._sampled = BEFORE_LOG
+        """The last applied entry at the newest sample of this engine."""
+        self._saved_at_s = 0.0
+        raft.owns(self._save_at_stop)
         self._flag_revision: int | None = None
         self._flag_read_at: LogId | None = None
         """The last applied entry when `_flag_revision` was read."""
@@ -102,9 +115,11 @@ class Expirer:
         ticking = asyncio.create_task(self._keep_ticking(has_ticked), name="raft-expiry-clock")
         sweeping = asyncio.create_task(self._keep_sweeping(has_ticked), name="raft-expiry-pass")
         removing = asyncio.create_task(self._keep_removing_orphans(), name="raft-expiry-orphans")
+        saving = asyncio.create_task(self._keep_saving(), name="raft-expiry-save")
         try:
             await self._raft.wait_over()
         finally:
+            saving.cancel()
             ticking.cancel()
             removing.cancel()
             sweeping.cancel()
@@ -129,6 +144,12 @@ class Expirer:
             await asyncio.sleep(ORPHANS_EVERY_S)
             with self._retried():
                 await self.remove_orphans()
+
+    async def _keep_saving(self) -> None:
+        while True:
+            await asyncio.sleep(SAVE_EVERY_S)
+            with self._retried():
+                await self.save()
 
     @contextmanager
     def _retried(self) -> Iterator[None]:
@@ -159,14 +180,25 @@ class Expirer:
         if self._flag_revision is None or not self._leads:
             self._forget_pass()
         if self._flag_revision is None:
-            self._clock.forget()
+            if applied.index >= self._clock.last_index:  # else the store may only lack the flag until it has caught up
+                self._clock.forget()
             return False
         await self._raft.read_index(timeout_s=STEP_MAX_S)
-        index = store.last_applied.index  # before the time is read, or a pause in between would age the newest entries
-        self._clock.sample(index, self._monotonic())
+        self._sampled = store.last_applied  # before the time is read, or a pause in between would age the newest entries
+        self._clock.sample(self._sampled.index, self._monotonic())
         if self._leads:
             self._counts.lag_s = self._clock.now_s - self._swept_upto_s
         return True
+
+    async def save(self) -> None:
+        """Save the samples, unless the clock has stood still."""
+        if self._clock.now_s != self._saved_at_s:
+            self._saved_at_s = self._clock.now_s
+            await in_thread(self._file.save, self._sampled, self._clock.ages())
+
+    def _save_at_stop(self) -> None:
+        has_news = self._clock.now_s != 0  # a periodic save may have been cancelled
+        self._file.save(self._sampled, self._clock.ages() if has_news else [], closes=True)
 
     @property
     def _leads(self) -> bool:

@@ -11,6 +11,7 @@ from raft_engine.common.system.tasks import Tasks
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.disk.node_store import check_closed_store, open_node_store
 from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
+from raft_engine.kv.expiry import AgeClock
 from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.recent import ChangeWindow
@@ -20,6 +21,7 @@ from raft_engine.lifecycle.class_guard import record_class
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.server.expiring import Expirer
 from raft_engine.server.node import Host
+from raft_engine.storage.directory.clock_file import ClockFile
 from raft_engine.storage.directory.data_dir import CLASS_FILE, DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.state_note import read_note
@@ -64,6 +66,7 @@ class KeyValueHost(Host):
         store = self._open_store()
         store._on_bad_command = guard.on_bad_command  # noqa: SLF001 (not for applications, which may subclass the store)
         store._change_window = ChangeWindow(store.last_applied.index)  # noqa: SLF001
+        self.node.expiry.clock = AgeClock(ClockFile(self.node.data_dir).load())
         return store
 
     def _open_store(self) -> KeyValueStore:
@@ -96,7 +99,7 @@ class KeyValueHost(Host):
         node.forwarder = KeyForwarder(
             raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls, node.member.addresses, node.admission
         )
-        self._tasks.start(Expirer(raft, node.store, node.expiry).run(), "raft-expiry")
+        self._tasks.start(Expirer(raft, node.store, node.expiry, ClockFile(node.data_dir)).run(), "raft-expiry")
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         node = self.node

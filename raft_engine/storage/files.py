@@ -345,6 +345,16 @@ def unlink_if_present(files: Files, path: Path) -> None:
         files.unlink(path)
 
 
+def replace_unsynced(files: Files, path: Path, data: bytes) -> None:
+    """Replace the content of a file atomically. After a loss of power, the file may be old or empty."""
+    building = path.with_name(f"{path.name}.tmp")
+    with DiskCall(path):
+        with open_file(files, building, create=True) as descriptor:
+            files.cut(descriptor, 0)
+            files.pwrite(descriptor, data, 0)
+        files.rename(building, path)
+
+
 def make_directory(directory: Path, files: Files) -> None:
     """Create a directory unless it exists, and make its name durable."""
     if not files.exists(directory):

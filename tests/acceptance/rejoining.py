@@ -46,7 +46,7 @@ def files(node: Node) -> list[str]:
     """What lies in the data directory, whether the node runs or not: a database has companions only
     while it is open. Files that the node writes in the background are left out.
     """
-    passing = ("spare", "contact.json", "generation", "audit.jsonl", "scrubbed", "marker")
+    passing = ("spare", "contact.json", "generation", "audit.jsonl", "scrubbed", "marker", "ttl-clock")
     found = [path for path in node.data.rglob("*") if not path.name.startswith(passing)]
     return sorted(str(path.relative_to(node.data)) for path in found if not path.name.endswith(("-wal", "-shm")))
 

@@ -14,7 +14,7 @@ def is_due(clock, revision, ttl_s):
     return clock.due_at_s(revision, round(ttl_s * 1000)) <= clock.now_s
 
 
-@given(st.lists(st.tuples(st.sampled_from(["write", "sample", "forget"]), st.integers(0, 12)), max_size=60))
+@given(st.lists(st.tuples(st.sampled_from(["write", "sample", "forget", "restart"]), st.integers(0, 12)), max_size=60))
 def test_no_revision_is_due_before_its_ttl_has_passed(steps):
     clock, now_s, written_at_s = AgeClock(), 0.0, []
     for step, quarters in steps:
@@ -23,6 +23,8 @@ def test_no_revision_is_due_before_its_ttl_has_passed(steps):
             written_at_s.append(now_s)
         elif step == "sample":
             clock.sample(len(written_at_s), now_s)
+        elif step == "restart":
+            clock = AgeClock(clock.ages())
         else:
             clock.forget()
         for revision, at_s in enumerate(written_at_s, 1):
@@ -60,6 +62,20 @@ def test_the_longest_ttl_is_exact_while_older_samples_are_dropped():
             assert is_due(clock, 1, day)
             assert (is_due(clock, second - day, day), is_due(clock, second - day + 1, day)) == (True, False)
     assert len(clock._indexes) < day + 1100
+
+
+@pytest.mark.slow
+def test_a_day_is_saved_in_few_samples_and_hourly_restarts_add_little_delay():
+    clock, day = AgeClock(), int(TTL_MAX_S)
+    for second in range(1, day + 1):
+        clock.sample(second, second)
+        if second % 3600 == 0:
+            clock = AgeClock(clock.ages())
+            clock.sample(second, second)
+    assert len(clock.ages()) < 450
+    for age_s in range(1, day, 97):
+        assert not is_due(clock, day - age_s, age_s + 0.001)
+        assert is_due(clock, day - age_s, age_s - max(1, age_s / 32))
 
 
 @given(st.binary(min_size=1, max_size=1024), st.integers(1, 86_400_000), st.integers(0, 2**63 - 1))

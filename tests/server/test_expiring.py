@@ -6,13 +6,23 @@ The tests move the clock and call each tick themselves. No election timer runs o
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
+import shutil
+import time
 from contextlib import asynccontextmanager, suppress
 
 import pytest
+from msgspec.structs import replace
 
+from raft_engine.__main__ import main
 from raft_engine.common.ttl_keys import FLAG_KEY, RECORD_PREFIX, record_key
 from raft_engine.errors import RaftError
+from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.server import expiring, key_value_host
+from raft_engine.storage.directory import clock_file
+from raft_engine.storage.directory.data_dir import CLOCK_FILE
+from raft_engine.types.log_id import LogId
 from tests.polling import until
 from tests.server.node_cluster import Cluster
 
@@ -27,8 +37,8 @@ class TimedCluster(Cluster):
         self.now_s = 0.0
         self.expirers = {}
 
-    def make_expirer(self, raft, store, counts):
-        expirer = self.expirers[raft.node_id] = expiring.Expirer(raft, store, counts, lambda: self.now_s)
+    def make_expirer(self, raft, store, counts, file):
+        expirer = self.expirers[raft.node_id] = expiring.Expirer(raft, store, counts, file, lambda: self.now_s)
         expirer.run = raft.wait_over
         return expirer
 
@@ -60,6 +70,18 @@ class TimedCluster(Cluster):
         await self.settle()
         await self.nodes[self.leader()].raft.trigger.transfer_leader(to, wait_s=30)
         await until(lambda: {node.raft.current_leader for node in self.nodes.values()} == {to})
+        await self.settle()
+
+    def clock_file(self, number=1):
+        return self.files.directory(number) / "sm" / CLOCK_FILE
+
+    @asynccontextmanager
+    async def down(self, number=1):
+        """Keep a node stopped for an hour."""
+        await self.stop(number)
+        yield
+        self.now_s += 3600
+        await self.start(number)
         await self.settle()
 
     async def expect_end_after(self, seconds, key=b"k"):
@@ -359,14 +381,183 @@ async def test_a_freeze_within_a_tick_does_not_age_a_later_write(one):
     await one.expect_end_after(5)
 
 
-async def test_a_restarted_engine_counts_from_zero(one):
+async def aged(cluster):
+    """Write a key that has two of its five seconds left."""
+    await cluster.write("k")
+    await cluster.pass_time(3)
+
+
+async def command(*words):
+    assert await asyncio.to_thread(main, [*map(str, words)]) == 0
+
+
+async def test_a_ttl_runs_across_restarts_but_not_while_the_node_is_down(one):
     await one.write("k")
-    await one.pass_time(4)
+    for _ in range(2):
+        await one.pass_time(1)
+        async with one.down():
+            pass
+    await one.pass_time(1)
     await one.nodes[1].stop_raft()
-    one.now_s += 3600
     await one.nodes[1].start_raft()
     await one.settle()
+    await one.expect_end_after(2)
+
+
+async def test_a_crash_loses_only_the_time_since_the_last_save(one):
+    await aged(one)
+    await one.expirers[1].save()
+    saved = one.clock_file().read_bytes()
+    await one.pass_time(1)
+    async with one.down():
+        one.clock_file().write_bytes(saved)
+    await one.expect_end_after(2)
+
+
+async def test_a_renewal_after_the_last_save_has_its_full_ttl(one):
+    revision = await one.write("k")
+    await one.pass_time(4)
+    await one.renew("k", revision)
+    async with one.down():
+        pass
     await one.expect_end_after(5)
+
+
+async def test_the_samples_wait_for_a_store_that_has_not_caught_up(one):
+    await aged(one)
+    async with one.down():
+        pass
+    expirer = one.expirers[1]
+    store, expirer._store = expirer._store, MemoryStore()
+    assert not await expirer.tick()
+    expirer._store = store
+    await one.expect_end_after(2)
+
+
+@pytest.mark.parametrize("jump_s", [86_400, -86_400])
+async def test_a_jump_of_the_wall_clock_changes_no_ttl(one, monkeypatch, jump_s):
+    await aged(one)
+    async with one.down():
+        real = time.time
+        os.utime(one.clock_file(), (real() - jump_s, real() - jump_s))
+        monkeypatch.setattr(time, "time", lambda: real() + jump_s)
+    await one.expect_end_after(2)
+
+
+@pytest.mark.parametrize(
+    "alter",
+    [
+        lambda _data: b"",
+        lambda data: data[:-20],
+        lambda data: data.replace(b",3000]", b",4000]"),
+        lambda data: data.replace(b'"format":1', b'"format":2'),
+    ],
+    ids=["empty", "torn", "altered", "newer"],
+)
+async def test_unreadable_samples_are_ignored(one, alter):
+    await aged(one)
+    async with one.down():
+        one.clock_file().write_bytes(alter(one.clock_file().read_bytes()))
+    await one.expect_end_after(5)
+
+
+async def test_a_failed_save_is_ignored(one, monkeypatch):
+    def fail(*_arguments):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(clock_file, "replace_unsynced", fail)
+    await aged(one)
+    await one.expirers[1].save()
+    await one.expect_end_after(2)
+
+
+async def test_a_save_that_comes_after_the_stop_writes_nothing(one):
+    await aged(one)
+    await one.nodes[1].stop_raft()
+    one.clock_file().unlink()
+    await one.expirers[1].save()
+    assert not one.clock_file().exists()
+
+
+@pytest.mark.parametrize(
+    "alter",
+    [
+        lambda saved: replace(saved, owner=replace(saved.owner, cluster_id="0" * 32)),
+        lambda saved: replace(saved, owner=replace(saved.owner, accepted_at_boot=1)),
+        lambda saved: replace(saved, last=LogId(saved.last.term, 1, saved.last.index + 1)),
+        lambda saved: replace(saved, last=LogId(saved.last.term + 1, 1, saved.last.index)),
+    ],
+    ids=["another cluster", "an accepted image", "beyond the log", "another entry"],
+)
+async def test_the_samples_of_another_history_are_deleted(one, alter):
+    await aged(one)
+    async with one.down():
+        saved = clock_file.decode_clock(one.clock_file().read_bytes())
+        one.clock_file().write_bytes(clock_file.encode_clock(alter(saved)))
+    assert not one.clock_file().exists()
+    await one.expect_end_after(5)
+
+
+async def test_a_key_has_its_full_ttl_after_a_restore(one, tmp_path):
+    await aged(one)
+    async with one.down():
+        saved = one.clock_file().read_bytes()
+        await command("backup", one.files.directory(1), tmp_path / "backup")
+        await command("new-cluster", "--config", one.files.path(1), "--from", tmp_path / "backup", "--confirm", "demo")
+        one.clock_file().parent.mkdir(exist_ok=True)
+        one.clock_file().write_bytes(saved)
+    await one.expect_end_after(5)
+
+
+async def test_a_copied_directory_honours_a_renewal_that_it_lacks(one, tmp_path):
+    revision = await one.write("k")
+    await one.pass_time(4)
+    directory = one.files.directory(1)
+    async with one.down():
+        shutil.copytree(directory, tmp_path / "copy")
+    await one.renew("k", revision)
+    async with one.down():
+        directory.rename(tmp_path / "lost")
+        (tmp_path / "copy").rename(directory)
+        settings = one.files.path(1)  # a copy leads only after an election timeout
+        settings.write_text(settings.read_text().replace("400000", "400").replace("800000", "800"))
+    await one.expect_end_after(5)
+
+
+async def test_a_rebuilt_node_counts_from_zero(three):
+    await aged(three)
+    leader, rebuilt = three.nodes[1].raft, three.nodes[2]
+    await rebuilt.stop_raft()
+    assert three.clock_file(2).exists()
+    barrier = await leader.barrier(frozenset({2}))
+    await leader.trigger.allow_next_revert(2, allow=True)
+    await rebuilt.member.wipe(barrier.log_id, "a test")
+    await rebuilt.start_raft()
+    await three.write("later", ttl=None)
+    await until(lambda: rebuilt.raft.metrics().recovery is None)
+    await three.hand_over(2)
+    await three.expect_end_after(5)
+
+
+async def test_a_restarted_follower_goes_on_counting(three):
+    await aged(three)
+    async with three.down(2):
+        pass
+    await three.write("later", ttl=None)
+    await three.hand_over(2)
+    await three.expect_end_after(2)
+
+
+async def test_a_running_node_saves_its_samples(tmp_path, monkeypatch):
+    monkeypatch.setattr(expiring, "SAVE_EVERY_S", 0.01)
+    cluster = Cluster(tmp_path, 1, 0)
+    await cluster.start()
+    try:
+        await cluster.put("k?ttl=1h", b"v")
+        await until((cluster.files.directory(1) / "sm" / CLOCK_FILE).exists)
+    finally:
+        await cluster.stop()
+        await cluster.http.aclose()
 
 
 async def test_a_follower_forwards_writes_and_renewals(three):

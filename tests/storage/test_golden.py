@@ -19,7 +19,8 @@ from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.service.state_machine import ServiceMachine
 from raft_engine.storage.directory.address_file import read_moved
-from raft_engine.storage.directory.data_dir import KEYS_FILE, DataDir
+from raft_engine.storage.directory.clock_file import decode_clock
+from raft_engine.storage.directory.data_dir import CLOCK_FILE, KEYS_FILE, DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import load_identity
 from raft_engine.storage.inspect.report import describe
@@ -34,7 +35,7 @@ from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex, Term
 from raft_engine.types.membership import StoredMembership
 from tests.storage.digests import digest_of
-from tests.storage.golden import make_service, make_synced, make_v2, make_v3, make_v4
+from tests.storage.golden import make_clock, make_service, make_synced, make_v2, make_v3, make_v4
 from tests.storage.golden.make_v1 import (
     CLUSTER,
     ENTRIES,
@@ -314,3 +315,12 @@ def test_what_a_node_knows_of_images():
     identity = load_identity(SYNCED_GOLDEN, Files())
     assert (identity.synced, identity.accepted_at_boot) == ((make_synced.REPORT,), 1)
     assert (identity.copied, identity.lacks) == ("running", make_synced.LACKS)
+
+
+CLOCK_GOLDEN = Path(__file__).parent / "golden" / "clock"
+CLOCK_SHA256 = "f45e24e466741b6f2f1ec8e31197fa7cf079e49be53131ed587ed5f1b71dc8a3"
+
+
+def test_the_samples_of_the_clock():
+    assert digest_of(CLOCK_GOLDEN) == CLOCK_SHA256, "a golden directory is never altered: add one for the new version"
+    assert decode_clock((CLOCK_GOLDEN / "sm" / CLOCK_FILE).read_bytes()) == make_clock.SAVED

@@ -94,8 +94,10 @@ DAMAGE_MARKER: Final = "marker-damaged.tmp"
 DIFFERENCE_MARKER: Final = "marker-differs.tmp"
 MARKERS_MADE_FILE: Final = "markers-made.tmp"
 """`state_note` explains these three. Their suffix keeps 0.9.0 from listing them as an application's files."""
+CLOCK_FILE: Final = "ttl-clock.tmp"
+"""`clock_file` explains this file, whose suffix has the same reason."""
 ENGINE_FILES: Final = frozenset(
-    {CLASS_FILE, KEYS_FILE, SCRUB_FILE, DAMAGE_FILE, DAMAGE_MARKER, DIFFERENCE_MARKER, MARKERS_MADE_FILE}
+    {CLASS_FILE, KEYS_FILE, SCRUB_FILE, DAMAGE_FILE, DAMAGE_MARKER, DIFFERENCE_MARKER, MARKERS_MADE_FILE, CLOCK_FILE}
 )
 """The files in the state machine's directory that hold none of its data."""
 FIRST_INDEX: Final = LogIndex(1)

@@ -12,8 +12,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.storage.disk_calls import DiskCall
-from raft_engine.storage.files import Files, open_file
+from raft_engine.storage.files import Files, replace_unsynced
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.unreadable import UNREADABLE
@@ -38,13 +37,7 @@ def save_contact(directory: Path, contact: Contact, files: Files) -> None:
     Raises:
         OSError: A system call failed.
     """
-    path = directory / FILE_NAME
-    building = path.with_name(f"{FILE_NAME}.tmp")
-    with DiskCall(path):
-        with open_file(files, building, create=True) as descriptor:
-            files.cut(descriptor, 0)
-            files.pwrite(descriptor, msgspec.json.encode(contact), 0)
-        files.rename(building, path)
+    replace_unsynced(files, directory / FILE_NAME, msgspec.json.encode(contact))
 
 
 def load_contact(directory: Path, files: Files) -> Contact | None:
