@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from raft_engine.common.tls import why_exposed
-from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand, TypedCommand
+from raftctl.advice import FILE, NAME, Advice, Command, Hint, OtherCommand, TypedCommand
 from raftctl.checks.advice import workable
 from raftctl.checks.findings import Finding, warnings_in
 from raftctl.client.cluster_identity import ClusterIdentity
@@ -212,8 +212,6 @@ class Session:
         if not before or self.flags.dry_run:
             return
         context_to_update = name if name and self.settings.endpoints_are_of_context else None
-        if not context_to_update and not self._may_have_directory:
-            return
         self.deadline.restart()
         try:
             observed = self.client.observe()
@@ -222,9 +220,11 @@ class Session:
                 self._update_directory(self._without_lost_members(before, observed), after)
             if context_to_update:
                 follow_members(context_to_update, before, after)
+            self._advise_on_access_files(before, observed)
         except CtlError as error:
-            message = f"the endpoints of the context were not updated: {error.message}"
-            self.output.warn(message, "to update them later", Command("context refresh", c=name))
+            if context_to_update or self._may_have_directory:
+                message = f"the endpoints of the context were not updated: {error.message}"
+                self.output.warn(message, "to update them later", Command("context refresh", c=name))
 
     @property
     def _may_have_directory(self) -> bool:
@@ -249,6 +249,14 @@ class Session:
             return before
         kept = {*observed.membership.nodes, self.node_of_run}
         return {node: url for node, url in before.items() if int(node) in kept}
+
+    def _advise_on_access_files(self, before: Mapping[str, str], observed: Observation) -> None:
+        """Name the addresses that are no members' any more, which access files may still have."""
+        after = addresses_in(observed).values()
+        gone = [url for url in self._without_lost_members(before, observed).values() if url and url not in after]
+        if gone and after:
+            text = f"access files that name {printable(' or '.join(gone))} are outdated; to replace each"
+            self.output.note(Advice(text, Command("context export", cert=FILE)))
 
     def _update_directory(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
         from raftctl.credentials.folder_context import folders_of, record_members  # noqa: PLC0415 (loads tomlkit)

@@ -97,6 +97,12 @@ def _no_earlier_read():
     pacer.ReadPacer.progressed_at = float("-inf")
 
 
+@pytest.fixture(autouse=True)
+def _no_member_search(monkeypatch):
+    """A client for keys asks for no status in the background, which a scripted server or a later test would get."""
+    monkeypatch.setattr("raftctl.keys.member_search._Timer.add", lambda _timer, _search: None)
+
+
 @pytest.fixture
 def pauses(monkeypatch):
     """The pacers that ended a step, once for each. None of them pauses."""

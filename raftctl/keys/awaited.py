@@ -38,7 +38,11 @@ class AsyncKeys(BaseKeys):
         await self.close()
 
     async def close(self) -> None:
-        """Close the idle connections of this event loop. This is optional, and a later call connects again."""
+        """Close the idle connections of this event loop, and stop following the members.
+
+        This is optional, and a later call resumes both.
+        """
+        self._search.stop()
         self._store.driver.disconnect()
 
     def _acquire_slot(self, timeout_s: float | None) -> AbstractAsyncContextManager[Call]:

@@ -26,8 +26,8 @@ from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.keys.calls import Caller
 from raftctl.keys.driver import Driver
-from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.errors import public_errors
+from raftctl.keys.member_search import FollowingEndpoints, MemberSearch
 from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
 from raftctl.keys.values import check_seconds
@@ -136,9 +136,9 @@ class BaseKeys:
         driver = type(self)._new_driver()  # noqa: SLF001
         identity = identity or ClusterIdentity()
         pinned = identity.id if identity.is_final else ""
-        caller = Caller(
-            driver, Endpoints(urls), access, identity=identity, pinned_cluster=pinned, learn_identity=learn_identity
-        )
+        self._search = MemberSearch(urls, access, identity)
+        endpoints = FollowingEndpoints(self._search)
+        caller = Caller(driver, endpoints, access, identity=identity, pinned_cluster=pinned, learn_identity=learn_identity)
         self._store = Store(caller, _checked(timeout_s))
         return self
 
@@ -146,7 +146,7 @@ class BaseKeys:
         return self._store.call(None if timeout_s is None else _checked(timeout_s))
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({sorted(self._store.urls)!r})"
+        return f"{type(self).__name__}({sorted(self._search.given)!r})"
 
 
 def _learn_cluster(urls: Sequence[str], access: Access, files: Tls, identity: ClusterIdentity, deadline: Deadline) -> None:

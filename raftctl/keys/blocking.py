@@ -53,7 +53,8 @@ class Keys(BaseKeys):
         self.close()
 
     def close(self) -> None:
-        """Close the idle connections. This is optional, and a later call connects again."""
+        """Close the idle connections, and stop following the members. This is optional, and a later call resumes both."""
+        self._search.stop()
         self._store.driver.disconnect()
 
     def _acquire_slot(self, timeout_s: float | None) -> AbstractContextManager[Call]:

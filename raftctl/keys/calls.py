@@ -175,7 +175,7 @@ class Caller:
 
     async def _rediscover(self, call: Call, retries: Retries) -> bool:
         """Return whether a failed round is to be repeated at once, because a successor has replaced the cluster."""
-        errors = {url: call.errors[url] for url in retries.tried}
+        errors = {url: call.errors[url] for url in retries.tried if not self.endpoints.cluster_at(url)}
         if call.cluster or self.identity.is_final or all(error.code != "other_cluster" for error in errors.values()):
             return False
         statuses: dict[str, NodeStatus] = {}
@@ -269,7 +269,7 @@ class Caller:
 
     def _headers(self, url: str, request: Request[T], call: Call) -> dict[str, str]:
         headers = {"user-agent": "raftctl"} | self.access.headers_for(url)
-        if (cluster := call.cluster or self.identity.id) and request.path != _STATUS:
+        if (cluster := call.cluster or self.identity.id or self.endpoints.cluster_at(url)) and request.path != _STATUS:
             headers["x-raft-cluster"] = cluster
         if request.method != "GET":
             headers |= self.write_headers

@@ -41,8 +41,12 @@ class Endpoints:
         """Return the best URL, and avoid those that the call has just tried."""
         return min(self.urls, key=lambda url: url in retries.tried)
 
+    def cluster_at(self, _url: str) -> str:
+        """Return the only cluster for which a URL may be used, or an empty string if the call decides."""
+        return ""
+
     def note_reply(self, url: str, reply: Reply) -> None:
-        """Learn from a reply. This class learns nothing, because applications contact only the URLs that they name."""
+        """Learn from a reply. Only subclasses do."""
 
     def note_revision(self, cluster: str, revision: int, now: float) -> None:
         known = self.position

@@ -23,6 +23,7 @@ from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, or_error
 from raftctl.keys.endpoints import Endpoints
+from raftctl.keys.known_members import KnownMembers
 from raftctl.keys.retries import Call, Retries
 
 _PROBE_AGAIN_S: Final = 5.0
@@ -45,8 +46,7 @@ class Members(Endpoints):
         self._http = http
         self._identity = identity
         self._now = now
-        self._newest: dict[str, NodeStatus] = {}
-        """The status with the newest membership, by the id of the cluster that was expected at the time."""
+        self._known = KnownMembers(http.with_scheme_in_use)
         self._probed_at: dict[str, float] = {}
         """The URLs that have answered a probe, and have not failed since."""
         self._reached_at: dict[int, str] = {}
@@ -60,10 +60,7 @@ class Members(Endpoints):
     @property
     def member_urls(self) -> dict[int, str]:
         """The members' own URLs."""
-        newest = self._newest.get(self._identity.id)
-        nodes = {} if newest is None else newest.membership.nodes
-        urls = {node: address.management.rstrip("/") for node, address in nodes.items()}
-        return {node: self._http.with_scheme_in_use(url) for node, url in urls.items() if url}
+        return self._known.urls(self._identity.id)
 
     def _list_urls(self) -> list[str]:
         """Return the endpoints and the members.
@@ -195,14 +192,13 @@ class Members(Endpoints):
         self.statuses[status.node_id] = status
         self._reached_at[status.node_id] = url
         self._advertised_by[status.advertised.management.rstrip("/")] = status.node_id
-        newest = self._newest.get(self._identity.id, status)
+        newest = self._known.newest.get(self._identity.id, status)
         if status.term >= newest.term and (status.leader or url == self._reached_at.get(self.leader)):
             self.leader = status.leader or 0  # a request that names a dead leader never passes a balancer
-        if status.membership.order >= newest.membership.order:
-            before = set(self.member_urls.values())
-            self._newest[self._identity.id] = status
-            for removed in before.difference(self.member_urls.values()):
-                self.move_to_end(removed)  # an endpoint may stay
+        before = set(self.member_urls.values())
+        self._known.note(self._identity.id, status)
+        for removed in before.difference(self.member_urls.values()):
+            self.move_to_end(removed)  # an endpoint may stay
 
     def note_reply(self, url: str, reply: Reply) -> None:
         named = reply.headers.get("x-raft-leader", "")

@@ -111,6 +111,19 @@ def test_a_learner_is_removed_with_a_yes(cluster, raftctl):
     assert "voters are 1, 2 and 3" in raftctl("member remove 4 --yes").out
 
 
+@pytest.mark.parametrize("endpoint", ["", "-e http://127.0.0.1:9101"], ids=["context", "no context"])
+def test_a_removal_says_how_to_replace_the_access_files(cluster, raftctl, endpoint):
+    def gone(_request: httpx.Request) -> httpx.Response:
+        cluster.voters.remove(3)
+        cluster.lead(1)
+        return cluster.done(1, "remove_member", voters=cluster.voters, learners=[])
+
+    cluster.answers("/v1/membership/3", gone, method="DELETE")
+    said = raftctl(f"member remove 3 --yes --confirm demo {endpoint}").err
+    assert "name http://127.0.0.1:9103 are outdated" in said
+    assert "raftctl context export" in said
+
+
 def test_several_members_are_removed_under_one_plan(cluster, raftctl):
     def gone(request: httpx.Request) -> httpx.Response:
         cluster.voters.remove(int(request.url.path[-1]))
