@@ -26,6 +26,7 @@ from raftctl.keys import AsyncKeys, Keys, Unavailable
 from raftctl.keys.spool import Spool
 from tests.management.fakes import FakeNode
 from tests.polling import DEADLINE_S
+from tests.raftctl.backups import backup_of
 
 NAMES = [b"k/%02d" % number for number in range(24)]
 
@@ -204,6 +205,14 @@ async def test_the_plan_of_a_deletion_has_the_keys_of_its_revision(node, ctl):
     node.churn(0)
     data = (await ctl("kv delete --prefix k/ --dry-run -o json")).data
     assert sorted(node.states[data["revision"]]) == [key.encode() for key in data["keys"]]
+
+
+@pytest.mark.parametrize("selection", ["--prefix k/", " ".join(f"--only {name.decode()}" for name in NAMES)])
+async def test_the_plan_of_a_restore_has_the_keys_of_its_revision(node, ctl, tmp_path, selection):
+    (tmp_path / "backup").write_bytes(backup_of(dict.fromkeys(NAMES, b"saved"), cluster=node.fake.cluster))
+    node.churn(0)
+    data = (await ctl(f"backup restore-keys {tmp_path / 'backup'} {selection} --dry-run -o json")).data
+    assert sorted(node.states[data["revision"]]) == [key.encode() for key in data["keys"]["replaced"]["names"]]
 
 
 async def test_the_ttls_are_read_if_the_changes_have_none(node, ctl, tmp_path, without_ttls_in_changes):
