@@ -10,6 +10,7 @@ import argparse
 import secrets
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -25,6 +26,8 @@ from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.key_window import KEYS_MAX, KEYS_MIN
 from raft_engine.kv.stream import encode_state
 from raft_engine.kv.views import Overlays, Remembered, StateView
+from raft_engine.storage.snapshot_files import SnapshotFiles
+from raft_engine.types.log_id import LogId
 from tests.acceptance.keyed_puts import put_with_new_keys
 
 STARTS_WITHIN_S: Final = 300
@@ -49,27 +52,30 @@ def start(node: Ours) -> float:
     return time.perf_counter() - begun
 
 
-def fill_window(directory: Path, keys: int) -> None:
-    with closing(DiskStore(directory)) as store:
-        last = store.last_applied
-        known = [
-            Remembered(secrets.token_hex(16).encode(), secrets.token_bytes(16), Applied(last.term, last.node_id, number))
-            for number in range(keys)
-        ]
-        store.restore(encode_state(StateView(last, {}, (), known, Overlays(), has_long_window=keys > KEYS_MIN)), last)
+def state_with_window(last: LogId, keys: int) -> Iterator[bytes]:
+    known = [
+        Remembered(secrets.token_hex(16).encode(), secrets.token_bytes(16), Applied(last.term, last.node_id, number))
+        for number in range(keys)
+    ]
+    return encode_state(StateView(last, {}, (), known, Overlays(), has_long_window=keys > KEYS_MIN))
+
+
+def fill_window(directory: Path, kind: str, keys: int) -> None:
+    if kind == "disk":
+        with closing(DiskStore(directory / "sm")) as store:
+            store.restore(state_with_window(store.last_applied, keys), store.last_applied)
+    else:
+        with closing(SnapshotFiles(directory)) as snapshots:
+            (newest,) = snapshots.kept()
+            snapshots.build(newest.last_log_id, newest.membership, state_with_window(newest.last_log_id, keys))
 
 
 def measure(tree: Path, kind: str, keys: int, puts: int) -> str:
-    with Ours(nodes=1, tree=tree) as node:
+    with Ours(nodes=1, tree=tree, settings=f'[state_machine]\nkind = "{kind}"') as node:
         put(node, 1)
         node.call(0, "/v1/trigger/snapshot", {}, STARTS_WITHIN_S)
         stop(node)
-        fill_window(node.directory / "n1" / "sm", keys)
-        if kind == "memory":
-            with (node.directory / "0.toml").open("a") as settings:
-                settings.write('[state_machine]\nkind = "memory"\n')
-            start(node)  # this start converts the database to a snapshot
-            stop(node)
+        fill_window(node.directory / "n1", kind, keys)
         start_s = start(node)
         (start_cpu_s,) = node.cpu_s()
         begun = time.perf_counter()

@@ -389,6 +389,9 @@ class FakeNode:
         await self._record("abort_init")
         return [NodeId(3)]
 
+    async def finish_upgrade(self, raft, wait_s, expect):
+        return await raft.change_membership(wait_s=wait_s, expect=expect)
+
     async def identify(self, node_id, raft_address) -> PeerId:
         await self._record("identify", node_id, raft_address)
         return self.incarnations.get(node_id, PeerId(node_id, Incarnation("e" * 32)))

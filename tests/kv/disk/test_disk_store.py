@@ -32,6 +32,7 @@ from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.sqlite import database
 from raft_engine.kv.sqlite.connections import raise_translated
+from raft_engine.kv.sqlite.tables import Window
 from raft_engine.storage.files import NO_SPACE_ADVICE, Files
 from raft_engine.store_access.store_reads import prefetch
 from raft_engine.types.log_id import BEFORE_LOG
@@ -414,6 +415,7 @@ def test_missing_rows_are_noticed_by_a_snapshot(open_store, tmp_path):
 
 def test_a_later_format_is_refused(open_store, tmp_path, monkeypatch):
     monkeypatch.setattr("raft_engine.kv.sqlite.tables.FORMAT", 5)
+    monkeypatch.setattr("raft_engine.kv.sqlite.tables.NEWEST_FORMAT", 5)
     open_store().close()
     monkeypatch.undo()
     with pytest.raises(NewerFormat, match=r"format 5\b.*up to 4"):
@@ -490,7 +492,7 @@ def test_the_counts_look_up_a_changed_key_once_between_two_commits(open_store, m
 def test_the_counts_forget_their_lookups_after_a_commit_and_for_other_keys(tmp_path):
     with contextlib.closing(database.Database(tmp_path / "state.db")) as stored:
         assert listing.counts_after(stored, {b"a": (b"v", 1)})[1:] == (1, 2)
-        stored.write({b"a": (b"v", 1)}, [], nth(1).log_id, (0, 0))
+        stored.write({b"a": (b"v", 1)}, [], nth(1).log_id, Window())
         assert listing.counts_after(stored, {b"a": None, b"b": (b"vv", 2)})[1:] == (1, 3)
         assert listing.counts_after(stored, {b"b": (b"vv", 2)})[1:] == (2, 5)
 
@@ -654,7 +656,7 @@ def test_a_restore_is_paced(open_store, pauses):
     chunks = list(source.snapshot())
     pauses.clear()
     open_store().restore(chunks, nth(3).log_id)
-    assert len(pauses) == 3
+    assert len(pauses) == 4
 
 
 def test_views_can_be_counted_while_another_is_added(open_store, monkeypatch):

@@ -14,6 +14,7 @@ from raft_engine.kv.sqlite import database, read_ahead
 from raft_engine.kv.sqlite.database import Database, Pinned
 from raft_engine.kv.sqlite.read_ahead import PART_BYTES
 from raft_engine.kv.sqlite.read_hook import DATABASE_FILE, hooked_reads
+from raft_engine.kv.sqlite.tables import Window
 from raft_engine.types.log_id import LogId
 
 
@@ -31,7 +32,7 @@ def uncached(monkeypatch):
 def stored(directory, value_bytes):
     items = {b"%05d" % number: (bytes(value_bytes), 1) for number in range(8_000_000 // value_bytes)}
     with closing(Database(directory / "state-1.db")) as written:
-        written.write(items, [], LogId(1, 1, 1), (0, 0))
+        written.write(items, [], LogId(1, 1, 1), Window())
     return written.path
 
 
