@@ -42,7 +42,7 @@ from raft_engine.kv.disk.state_files import StateFiles
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.read_cache import ReadCache
 from raft_engine.kv.sqlite.database import VACUUM_PAGES, Database
-from raft_engine.kv.sqlite.tables import Numbered, Window
+from raft_engine.kv.sqlite.tables import Meta, Numbered, Window
 from raft_engine.kv.views import Item
 from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.types.log_id import LogId
@@ -63,7 +63,7 @@ writing thread has then fallen behind.
 WAITING_BYTES_MAX: Final = 3 * LAYER_BYTES
 WAITING_LAYERS_MAX: Final = 16
 KEYS_PER_GROWTH: Final = 250_000
-"""The scale of a store is its number of keys divided by this number, between 1 and `SCALE_MAX`."""
+"""The scale of a store is its number of keys and idempotency keys divided by this number, between 1 and `SCALE_MAX`."""
 SCALE_MAX: Final = 4
 REPLAY_S: Final = 10.0
 """For this time after a snapshot is installed, as much may wait as in the largest store. All the entries that were written
@@ -217,7 +217,7 @@ class LayerWriter:
         """The size of all layers but the newest."""
         self.now = Contents((Layer(),), database, ReadCache())
         self.durable = database.meta.applied
-        self._scale = _scale_for(database.meta.key_count)
+        self._scale = _scale_for(database.meta)
 
     def expect_replay(self) -> None:
         """Let more layers wait, until the first commit after `REPLAY_S`."""
@@ -456,7 +456,7 @@ class LayerWriter:
         """Remove the oldest layer, whose changes are in the database now."""
         with self._gate:
             self.durable = applied
-            self._scale = _scale_for(database.meta.key_count)
+            self._scale = _scale_for(database.meta)
             if self._replays_until is not None and time.monotonic() >= self._replays_until:
                 self._replays_until = None
             self._frozen_bytes -= layer.size_bytes
@@ -537,8 +537,9 @@ def _is_vacuum_useful(written: Layer, *, freed_pages: int) -> bool:
     return not written.views  # a new view prevents checkpoints, so the file could not shrink
 
 
-def _scale_for(key_count: int) -> int:
+def _scale_for(meta: Meta) -> int:
     """Return the factor by which a store of this size multiplies a layer's time and sizes."""
+    key_count = meta.key_count + meta.window_to - meta.window_from
     return min(max(1, round(key_count / KEYS_PER_GROWTH)), SCALE_MAX)
 
 

@@ -79,6 +79,10 @@ from raft_engine.storage.spare_descriptors import SPARES
 from raft_engine.types.log_id import LogId
 
 WRITER_CACHE_KIB: Final = 4 * 1024
+_INDEX_BYTES_PER_KEY: Final = 56
+"""About what an idempotency key takes in its index. The writer's cache grows to hold that index. These keys are
+random, so in a smaller cache each of them would push a changed page out into the write-ahead log.
+"""
 _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
 """The page cache of a view. Each commit adds its new rows in key order, so a scan by key alternates
@@ -269,6 +273,8 @@ class Database:
         with _translating("writing the state machine", self.path):
             writer = self._writer
             self._limit_vacuum(vacuum_pages)
+            index_kib = (window.window_to - window.window_from) * _INDEX_BYTES_PER_KEY // 1024
+            writer.pragma("cache_size", -max(WRITER_CACHE_KIB, index_kib))
             # SQLite verifies neither held-back frames nor a page that is cut short. The statements may read
             # either, so both are checked before their result is committed.
             with self.wal.verifying_statements(writer):
