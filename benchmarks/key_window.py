@@ -71,7 +71,9 @@ def fill_window(directory: Path, kind: str, keys: int) -> None:
 
 
 def measure(tree: Path, kind: str, keys: int, puts: int) -> str:
-    with Ours(nodes=1, tree=tree, settings=f'[state_machine]\nkind = "{kind}"') as node:
+    # A node that may forward takes only one write of a connection at a time.
+    settings = f'[state_machine]\nkind = "{kind}"\n[kv]\nforward_writes = false'
+    with Ours(nodes=1, tree=tree, settings=settings) as node:
         put(node, 1)
         node.call(0, "/v1/trigger/snapshot", {}, STARTS_WITHIN_S)
         stop(node)
