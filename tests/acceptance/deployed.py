@@ -14,9 +14,12 @@ import sys
 import sysconfig
 import zipfile
 from contextlib import suppress
+from functools import partial
 
 from raft_engine import __version__
-from tests.acceptance.cluster import ROOT, Cluster, Node
+from raftctl.cluster.observation import Observation
+from tests.acceptance import forked
+from tests.acceptance.cluster import ROOT, Cluster, Node, Ran
 from tests.raftctl.fake_ssh import SSH, SUDO, program
 
 _LOGIN = r"""
@@ -201,6 +204,12 @@ class Deployed(Cluster):
 
     def apply(self, *options, code=0):
         return self.raftctl("cluster", "apply", *options, "--yes", "-o", "json", code=code)
+
+    def doctor(self, *options):
+        """Run `doctor` as on services. The nodes lack the paths of the real service, so they do not report being one."""
+        words = ["doctor", *options]
+        done = forked.run(words, self.environment(), partial(setattr, Observation, "are_services", True), cwd=self.directory)
+        return Ran(words, done.returncode, done.stdout, done.stderr)
 
     def begin(self):
         self.describe()

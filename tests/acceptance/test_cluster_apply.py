@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import signal
 import subprocess
@@ -12,7 +11,6 @@ from functools import partial
 import pytest
 
 from raft_engine import __version__
-from raftctl.cluster.observation import Observation
 from raftctl.runbook.apply import runbook
 from tests.acceptance import forked
 from tests.acceptance.cluster import CALM, Load, missing
@@ -256,11 +254,7 @@ def test_a_colleague_disables_a_removed_machine_and_its_timer(machines, is_recor
     older = tokens.read_text()
     machines.raftctl("member", "remove", "2", "--yes", "--confirm", machines.name)
     assert "# removed: node 2" in tokens.read_text()
-    # The nodes lack the paths of the real service, so they do not report that they are services.
-    as_services = partial(setattr, Observation, "are_services", True)
-    findings = json.loads(forked.run(["doctor", "-o", "json"], machines.environment(), as_services).stdout)["data"][
-        "findings"
-    ]
+    findings = machines.doctor("-o", "json").data["findings"]
     assert {"strangers", "lost-timers"} <= {one["rule"] for one in findings}
     machines.config.unlink()
     shutil.rmtree(machines.directory / "home/state")

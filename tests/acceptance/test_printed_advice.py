@@ -109,6 +109,6 @@ def test_a_reinstalled_host_gets_its_data_and_its_backups_again(machines):
     refused = machines.raftctl("rejoin-node", "1", *SURE, code=5)
     installed = follow(machines, refused, "cluster apply", DIR="wheels")
     follow(machines, installed, "rejoin-node")
-    follow(machines, machines.raftctl("doctor", code=10), "cluster apply")
+    follow(machines, machines.doctor(), "cluster apply")
     assert machines[1].systemctl("show", "UnitFileState", "raft-backup.timer").strip() == "enabled"
     assert_is_whole(machines)
