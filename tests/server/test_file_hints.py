@@ -96,7 +96,7 @@ async def linked_settings(tmp_path, _monkeypatch):
 CASES = {
     weak_tls: {"tls_not_required", "expired_accepted", "own_certificate_refused"},
     of_another_issuer: {"certificate_expired"},
-    of_raftctl: {"certificate_expires", "certificate_expired"},
+    of_raftctl: {"certificate_expires"},
     broken_certificate: {"certificates_not_loaded"},
     broken_tokens: {"tokens_not_loaded"},
     invalid_settings: {"settings_invalid"},

@@ -758,8 +758,8 @@ STORAGE = (
         "entry_before_the_vote_it_rests_on",
         "test tests/storage/test_segment_log.py::test_an_entry_waits_for_the_vote_before_it",
         "storage.log.segment_log",
-        "        self._hard_state.sync()\n        while entries:",
-        "        while entries:",
+        "        self._hard_state.sync()\n        all_memberships =",
+        "        all_memberships =",
         "order of vote and append: after a crash the log is later than the term",
     ),
     bug(

@@ -466,8 +466,8 @@ WAY_B = (
         "one_step_replaces_the_incarnation",
         "scenario bootstrap/blank_returns",
         "core.membership_change",
-        "            _append(state, _membership((membership.configs[-1], voters), learners, membership.nodes), now, out)\n",
-        "            _append(state, _membership((voters,), learners, membership.nodes), now, out)\n",
+        "joint = _membership((membership.configs[-1], voters), learners,",
+        "joint = _membership((voters,), learners,",
         "old and new voters have no common quorum; only the learner's entry before it keeps an old vote from electing",
     ),
     bug(
