@@ -82,7 +82,13 @@ class TimedCluster(Cluster):
         yield
         self.now_s += 3600
         await self.start(number)
+        await self.connect()
         await self.settle()
+
+    async def connect(self):
+        """Wait for all links, because no election is repeated."""
+        nodes = self.nodes.values()
+        await until(lambda: all(one.raft and len(one.raft._loop._engine.state.connected) == len(nodes) - 1 for one in nodes))
 
     async def expect_end_after(self, seconds, key=b"k"):
         await self.pass_time(seconds - 1)
@@ -100,8 +106,7 @@ async def started(path, monkeypatch, size, store="disk"):
         file.write_text(f'state_machine.kind = "{store}"\n{file.read_text()}')
     await cluster.start()
     try:
-        nodes = cluster.nodes.values()
-        await until(lambda: all(node.raft and len(node.raft._loop._engine.state.connected) == size - 1 for node in nodes))
+        await cluster.connect()
         if not cluster.leader():
             await cluster.nodes[1].raft.trigger.elect(wait_s=30)
         await cluster.settle()
