@@ -141,11 +141,9 @@ def test_each_status_is_documented_the_history_is_linearizable_and_a_ready_node_
 
 def test_a_retry_after_more_than_65536_keyed_writes_and_a_crash_is_linearizable(make_cluster: ClusterMaker):
     cluster = make_cluster(1)
-    node = cluster[1]
-    node.extra = "[kv]\nforward_writes = false\n"  # a node that may forward takes one write of a connection at a time
-    cluster.write_config(node)
     cluster.begin()
-    with Clients({1: node.management_port}, []) as clients:
+    node = cluster[1]
+    with Clients({1: node.management_port}, [1]) as clients:
         for _ in range(10):
             has_served = clients.watch()
             wait_until(lambda has_served=has_served: has_served(1), "the node serves")

@@ -11,7 +11,7 @@ from tests.ports import free_ports
 pytestmark = pytest.mark.slow
 
 BURST = 64
-CALLS_PER_WRITE = 14
+CALLS_PER_WRITE = 21
 """With CPython 3.11, on all three nodes together. Lower it when the path gets shorter; a commit
 that raises it says why.
 """

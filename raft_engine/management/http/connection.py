@@ -214,6 +214,8 @@ class Connection(ParsingConnection):
             if is_next:  # the server begins to work, so neither timeout applies
                 self.begun = NEVER
                 self.idle_from = NEVER
+            else:
+                slots[-1].forwardable_write = None  # sent again, it would come after this request
             at = request.end
             slot = Slot(fast_path.replies, self._send_replies, request, is_next)
             slots.append(slot)

@@ -74,7 +74,7 @@ class Slot:
         self.raft: Raft | None = None
         self.ticket: Ticket | None = None
         self.forwardable_write: bytes | None = None
-        """The command of a write, if it may be forwarded."""
+        """The command of a write, if it may be forwarded. That ends when the connection's next write begins."""
         self.task: asyncio.Task[None] | None = None
         """The task that passes `forwardable_write` to the leader, waits for disk space, or repeats a read."""
 
@@ -94,11 +94,12 @@ class Slot:
         """Return whether the next request of the connection must wait for the reply to this one.
 
         Consecutive reads run concurrently, because their order does not matter (RFC 9112 9.3.2). So do
-        consecutive writes if they go straight to the log, which keeps their order.
+        consecutive writes if they go straight to the log, which keeps their order. A write that asks to be forwarded
+        may have to be sent again, so nothing may overtake it.
         """
         is_following_read = following.command is None
-        waits_for_room = self.task is not None and not self.is_read
-        return self.is_read != is_following_read or self.forwardable_write is not None or waits_for_room
+        may_be_overtaken = not self.is_read and (self.task is not None or self.request.query.wants_proxy)
+        return self.is_read != is_following_read or may_be_overtaken
 
     def begin(self, request: Request) -> None:
         """Begin the request. Any error becomes the reply.
