@@ -387,7 +387,7 @@ def _may_have_lost_its_vote(world, node):
     if machine is None or machine.node is None or not world.membership.is_member(machine.node.member.me):
         return True
     is_begun = any(("retire", node) in first.promise.may and not first.has_ended for first in world.runs.values())
-    alarms = [alarm for one in world.machines.values() if one.node is not None for alarm in one.node.alarms]
+    alarms = [alarm for one in world.machines.values() if one.node is not None for alarm in one.node.member.alarms]
     return is_begun or any(alarm.node == node and alarm.code in {"older_copy", "node_reverted"} for alarm in alarms)
 
 
