@@ -98,8 +98,8 @@ class Slot:
         may have to be sent again, so nothing may overtake it.
         """
         is_following_read = following.command is None
-        may_be_overtaken = not self.is_read and (self.task is not None or self.request.query.wants_proxy)
-        return self.is_read != is_following_read or may_be_overtaken
+        must_finish_first = not self.is_read and (self.task is not None or self.request.query.wants_proxy)
+        return self.is_read != is_following_read or must_finish_first
 
     def begin(self, request: Request) -> None:
         """Begin the request. Any error becomes the reply.

@@ -129,5 +129,5 @@ def mark_damage(directory: Path, note: Note) -> None:
             directory.chmod((stat.S_IMODE(directory.stat().st_mode) & ~_FLAG_BITS) | _FLAG)
     else:
         files.fsync_dir(directory)
-        unlink_if_present(files, directory / MARKERS_MADE_FILE)  # so the finding goes with the note, whoever removes that
+        unlink_if_present(files, directory / MARKERS_MADE_FILE)  # so deleting the damage note clears the damage
     files.fsync_dir(directory)

@@ -5,9 +5,8 @@
 3. `record` writes the outcome into the *notes*, which are comments in the tokens file of the certificate directory.
 
 The notes say which removed nodes are decommissioned, so later runs skip their machines, and the members refuse their
-certificates. They also say where the *timers*
-run, which are the systemd timers for backups and repairs. So the token of a timer can be revoked even if its machine is
-gone.
+certificates. They also say where the *timers* run, which are the systemd timers for backups and repairs. So the token
+of a timer can be revoked even if its machine is gone.
 
 The machine of a removed node may be gone or hang, so it has short time limits, and its failure never ends the
 run.
