@@ -91,8 +91,9 @@ class NodeControl(Protocol):
     forwarder: KeyForwarder | None
     """Passes writes of keys to the leader. It is None without `has_store`, and before the first engine."""
     reserve: Reserve | None
-    admission: Admission | None
     """Keeps writes of keys from filling the disks. It is None like `forwarder`, and if it is switched off."""
+    admission: Admission | None
+    """Decides whether the leader takes a write of keys. It is None like `forwarder`."""
     forwards_writes: bool
     """Whether writes of keys are forwarded even if the request does not ask for that."""
 

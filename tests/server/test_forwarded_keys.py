@@ -6,6 +6,7 @@ No election timer runs out during these tests, and node 1 leads at first.
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 
 import pytest
@@ -254,10 +255,76 @@ async def test_a_stopping_follower_delivers_the_leader_s_answer(cluster, arrived
     await stopping
 
 
+def puts(*values, path=b"k"):
+    return b"".join(b"PUT /v1/kv/%s HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\n%d" % (path, n) for n in values)
+
+
+async def connect(cluster, number):
+    return await asyncio.open_connection("127.0.0.1", int(cluster.files.addresses[number].management.rpartition(":")[2]))
+
+
+@pytest.fixture
+def held(cluster, monkeypatch):
+    """Keep the writes of node 1's clients from its engine. Each is a function that lets it pass, and its `done`."""
+    raft, writes = cluster.nodes[1].raft, []
+    submit = raft._write_unchecked
+
+    def keep(data, done):
+        writes.append((lambda: submit(data, done), done))
+        return 0
+
+    monkeypatch.setattr(raft, "_write_unchecked", keep)
+    return writes
+
+
+@pytest.mark.parametrize("path", [b"k", b"k?forward=proxy"])
+async def test_a_former_leader_forwards_pipelined_writes_in_their_order(cluster, held, monkeypatch, path):
+    await hand_over(cluster, 2)
+    reader, writer = await connect(cluster, 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(forwarded_keys.KeyForwarder, "has_other_leader", False)  # these writes arrive just before the change
+        writer.write(puts(1, 2, 3, path=path))
+        await until(lambda: len(held) == 3)
+    writer.write(puts(4, 5, path=path))
+    await until(lambda: len(held) == 5)
+    for let_pass, _done in held:
+        let_pass()
+    replies = [await read_reply(reader) for _ in range(5)]
+    assert [reply.status for reply in replies] == [200] * 5
+    revisions = [json.loads(reply.body)["revision"] for reply in replies]
+    assert (revisions, cluster.nodes[2].store.get(b"k")[0]) == (sorted(revisions), b"5")
+    writer.close()
+
+
+async def test_a_refused_write_is_not_forwarded_behind_a_later_one_of_its_connection(cluster, held):
+    reader, writer = await connect(cluster, 1)
+    writer.write(puts(1, 2))
+    await until(lambda: len(held) == 2)
+    held[0][1](Refusal(RefusalCode.NO_LEADER, "not yet"))
+    held[1][0]()
+    assert [(await read_reply(reader)).status for _ in range(2)] == [503, 200]
+    assert cluster.nodes[1].store.get(b"k")[0] == b"2"
+    writer.close()
+
+
+async def test_a_write_whose_time_ends_before_its_turn_was_not_applied(cluster, monkeypatch):
+    refusals = [Refusal(RefusalCode.NO_LEADER, "not yet")]
+
+    def refuse_only_the_first(_data, done):
+        if refusals:
+            asyncio.get_running_loop().call_soon(done, refusals.pop())
+        return 0
+
+    monkeypatch.setattr(cluster.nodes[1].raft, "_write_unchecked", refuse_only_the_first)
+    reader, writer = await connect(cluster, 1)
+    writer.write(puts(1, path=b"k?timeout=500ms") + puts(2))
+    assert (await read_reply(reader)).status == 503
+    writer.close()
+
+
 async def test_a_pipelined_write_does_not_overtake_one_that_is_sent_again(cluster, arrived):
-    port = int(cluster.files.addresses[2].management.rpartition(":")[2])
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    writer.write(b"".join(b"PUT /v1/kv/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\n%d" % n for n in (1, 2)))
+    reader, writer = await connect(cluster, 2)
+    writer.write(puts(1, 2))
     await until(lambda: arrived)
     arrived[0][1](Refusal(RefusalCode.NO_LEADER, "not yet"))
     for position in (1, 2):

@@ -214,8 +214,6 @@ class Connection(ParsingConnection):
             if is_next:  # the server begins to work, so neither timeout applies
                 self.begun = NEVER
                 self.idle_from = NEVER
-            else:
-                slots[-1].forwardable_write = None  # sent again, it would come after this request
             at = request.end
             slot = Slot(fast_path.replies, self._send_replies, request, is_next)
             slots.append(slot)
@@ -271,14 +269,17 @@ class Connection(ParsingConnection):
         """Send finished replies in the order of the requests."""
         slots = self._slots
         while slots:
-            reply = slots[0].reply
-            if reply is None:  # the oldest request is not answered yet
+            oldest = slots[0]
+            if oldest.refusal is not None and oldest.reply is None and oldest.task is None:
+                oldest.forward_in_turn(list(slots))
+            reply = oldest.reply
+            if reply is None:
                 return
             if reply != DEFERRED:
                 slots.popleft()
                 self.socket.write(reply)
             elif self._is_client_reading:
-                slots[0].read_deferred_value()  # replaces the slot's reply, which the next turn finds
+                oldest.read_deferred_value()  # replaces the slot's reply, which the next turn finds
             else:
                 return  # the large value stays in the store until `resume_writing`
 

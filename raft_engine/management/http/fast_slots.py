@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
@@ -36,7 +36,7 @@ class Slot:
     Attributes:
         reply: The bytes to send, or None until the request is answered. It is `DEFERRED` for a large value,
             which `read_deferred_value` reads when its turn has come.
-        on_reply: Called when `reply` was set.
+        on_reply: Called when `reply` or `refusal` was set.
         is_next: Whether no earlier reply of the connection has to be sent before this one.
         security: The access rules under which the request was admitted.
         raft: The engine that ran when the request began. A restart gives the node another one.
@@ -52,6 +52,7 @@ class Slot:
         "load",
         "on_reply",
         "raft",
+        "refusal",
         "replies",
         "reply",
         "request",
@@ -74,7 +75,9 @@ class Slot:
         self.raft: Raft | None = None
         self.ticket: Ticket | None = None
         self.forwardable_write: bytes | None = None
-        """The command of a write, if it may be forwarded. That ends when the connection's next write begins."""
+        """The command of a write, if it may be forwarded."""
+        self.refusal: Refusal | None = None
+        """The engine's answer, if it has refused the write only for want of a leader."""
         self.task: asyncio.Task[None] | None = None
         """The task that passes `forwardable_write` to the leader, waits for disk space, or repeats a read."""
 
@@ -94,11 +97,11 @@ class Slot:
         """Return whether the next request of the connection must wait for the reply to this one.
 
         Consecutive reads run concurrently, because their order does not matter (RFC 9112 9.3.2). So do
-        consecutive writes if they go straight to the log, which keeps their order. A write that asks to be forwarded
-        may have to be sent again, so nothing may overtake it.
+        consecutive writes if they go straight to the log, which keeps their order. Nothing may overtake a write
+        that takes another way.
         """
         is_following_read = following.command is None
-        must_finish_first = not self.is_read and (self.task is not None or self.request.query.wants_proxy)
+        must_finish_first = not self.is_read and (self.task is not None or self.refusal is not None)
         return self.is_read != is_following_read or must_finish_first
 
     def begin(self, request: Request) -> None:
@@ -130,8 +133,10 @@ class Slot:
 
             self.write_bytes = len(data)
             forwarder = None
-            if (node.forwards_writes or request.query.wants_proxy) and (forwarder := node.forwarder) is not None:
-                self.forwardable_write = data  # `on_write_outcome` may still have to forward it
+            if node.forwards_writes or request.query.wants_proxy:
+                self.forwardable_write = data
+                if self.is_next:  # a later write must wait for `forward_in_turn`
+                    forwarder = node.forwarder
             if step := route_write(data, forwarder, node.admission):  # anything but `SUBMIT`
                 self._begin_task(step, data)
                 return
@@ -170,18 +175,34 @@ class Slot:
             self._reply(self.replies.encode_read_reply(self.key, self.is_next))
 
     def on_write_outcome(self, outcome: WriteOutcome | Refusal) -> None:
-        """Reply with the engine's outcome of a write, or forward the write if it was refused for lack of leadership."""
+        """Reply with the engine's outcome of a write, unless another leader may still take the write."""
         if isinstance(outcome, WriteOutcome):
             self.load.writes += 1
             self.load.written_bytes += self.write_bytes
             self.reply = self.replies.encode_write_reply(self.request, outcome)
             self.on_reply()
             return
+        if needs_leader(outcome):
+            self.refusal = outcome
+        if self.refusal is None or self.forwardable_write is None or self.replies.context.node.forwarder is None:
+            self.reply = self.replies.encode_problem(self.method, refusal_problem(outcome))
+        self.on_reply()
+
+    def forward_in_turn(self, slots: Sequence[Slot]) -> None:
+        """Forward a refused write that is the first of the connection's `slots`, once all the others are refused too.
+
+        If the engine has taken a later write, forwarding would reverse their order. The refusal then becomes the
+        reply, without a call of `on_reply`.
+        """
         forwarder = self.replies.context.node.forwarder
-        if forwarder is not None and self.forwardable_write is not None and needs_leader(outcome):
+        assert self.refusal is not None
+        assert self.forwardable_write is not None
+        assert forwarder is not None
+        not_refused = [slot for slot in slots if slot.refusal is None]
+        if not not_refused:
             self.task = asyncio.create_task(self._forward(forwarder, self.forwardable_write))
-        else:
-            self._reply(self.replies.encode_problem(self.method, refusal_problem(outcome)))
+        elif any(slot.reply is not None for slot in not_refused):
+            self.reply = self.replies.encode_problem(self.method, refusal_problem(self.refusal))
 
     async def _write_if_admitted(self, raft: Raft, admission: Admission, data: bytes) -> None:
         try:
@@ -270,7 +291,7 @@ class Slot:
         if self.task is not None:  # the task has the same deadline, and knows whether it has sent a write
             return
         is_withdrawn = self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket)
-        if is_withdrawn:
+        if is_withdrawn or self.refusal is not None:
             problem = refusal_problem(not_taken(self.timeout_s))
         elif not self.is_read:
             problem = write_timed_out(self.timeout_s)
