@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from tests.rehearsal import sandbox
-from tests.rehearsal.events import ETCD_EVENTS, EVENTS, NEED_LAST_RELEASE, OWN_CLUSTERS
+from tests.rehearsal.events import AFTER_UPGRADE, ETCD_EVENTS, EVENTS, NEED_LAST_RELEASE, OWN_CLUSTERS
 from tests.rehearsal.image import build_image
 from tests.rehearsal.programs import Failure
 from tests.rehearsal.runner import rehearse
@@ -44,6 +44,8 @@ def by_cluster(chosen: list[str]) -> list[list[str]]:
     for name in chosen:
         if name in OWN_CLUSTERS:
             parts.append([name])
+        elif name in AFTER_UPGRADE and NEED_LAST_RELEASE.isdisjoint(parts[-1]):
+            parts.append(["upgrade", name])
         elif name not in ETCD_EVENTS:
             parts[-1].append(name)
     parts.append([name for name in chosen if name in ETCD_EVENTS])

@@ -14,8 +14,8 @@ rest until the survivor is back, and during a restore.
 Two more hosts have HAProxy and the application of depot.py, which stops only for the events in `LOSE_QUORUM`. In the events
 rejoin-healthy and backup, the clients write so much that the nodes take snapshots.
 
-A second cluster begins on the last release, and is upgraded and downgraded. A third one is set up by
-hand, and adopted. A fourth serves an application's watches, expiring keys and locks, also through
+A second cluster begins on the last release, and is upgraded, downgraded and upgraded for good. A third one is set up
+by hand, and adopted. A fourth serves an application's watches, expiring keys and locks, also through
 HAProxy. A fifth has small disks, which an application fills. A sixth grows to five voters, and is recovered from two.
 The last is Debian's etcd service, which is rebuilt, restarted and restored
 under the same clients and a watcher, and again with each other layout of its unit.

@@ -30,6 +30,10 @@ def test_an_event_runs_on_the_cluster_that_began_before_it():
     assert by_cluster(chosen) == [["elect"], ["upgrade", "remove"], ["adopt"], ["etcd-restart"]]
 
 
+def test_the_way_back_and_the_last_step_get_an_upgraded_cluster():
+    assert by_cluster(["elect", "way-back", "finish-upgrade"]) == [["elect"], ["upgrade", "way-back", "finish-upgrade"]]
+
+
 @pytest.mark.parametrize(
     ("page", "heading", "count"),
     [
@@ -37,6 +41,7 @@ def test_an_event_runs_on_the_cluster_that_began_before_it():
         ("maintenance.md", "Remove nodes", 1),
         ("upgrade.md", "Upgrade node by node", 1),
         ("upgrade.md", "The way back", 2),
+        ("upgrade.md", "Finish", 1),
         ("disaster.md", "A majority is gone", 4),
         ("backup-copies.md", "Check the copies", 2),
         ("backup-copies.md", "Restore from the copy", 3),

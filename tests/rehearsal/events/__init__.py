@@ -1,7 +1,7 @@
 """The events of the rehearsal, in their order.
 
 An event is a function that takes the `Cluster`, and returns a few words on what it saw. It must also work as the
-first event. It checks only its own effect, because checks.py runs after every event.
+first event, unless it is in `AFTER_UPGRADE`. It checks only its own effect, because checks.py runs after every event.
 """
 
 from __future__ import annotations
@@ -43,7 +43,9 @@ OWN_CLUSTERS: Final = {
     "two-survivors": deploy,
 }
 """Each of these events begins a cluster of its own. Events that are named after it use that cluster."""
-NEED_LAST_RELEASE: Final = {"upgrade", "way-back", "adopt"}
+AFTER_UPGRADE: Final = {"way-back", "finish-upgrade"}
+"""These events need a cluster that began on the last release, because a newer one has no way back."""
+NEED_LAST_RELEASE: Final = {"upgrade", "adopt", *AFTER_UPGRADE}
 LOSE_QUORUM: Final = {"lose-majority", "restore", "restore-copy", "two-survivors"}
 """These events end with a new cluster, in which no lock of the old one counts."""
 PAUSES_MAX_S: Final = dict.fromkeys(("two-operators", "wrong-setting", "broken-version", "remove"), 1.0)
@@ -97,6 +99,7 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "rejoin-restored": rejoins.healthy_node,
     "upgrade": versions.upgrade,
     "way-back": versions.way_back,
+    "finish-upgrade": versions.finish_upgrade,
     "adopt": versions.adopt,
     "coordination": coordination.three_jobs,
     "full-store": full_store.one_application_fills_it,
