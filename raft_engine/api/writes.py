@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from threading import get_ident
 
 from raft_engine.api.arguments import entry_data, expectation, number
@@ -32,6 +32,8 @@ class Writes(Requests):
         self._thread = self._home.thread
         self._check = check_of(state_machine)
         """The state machine's own `check` of a write's data, or None if it has none."""
+        self._admit: Callable[[bytes], None] | None = None
+        """Raises `Overloaded` if the state machine has no room for a write. Only a key-value store in `open_raft` has it."""
         self._write_unchecked = loop.write_from_loop
         """A write without `check`, for the routes of the key-value store, which check the data themselves."""
 
@@ -57,7 +59,7 @@ class Writes(Requests):
         if get_ident() != self._thread:
             self._home.check("await raft.client_write(data)")  # raises, and suggests this call instead
         # This repeats the tests of `_check_data`, which saves that call for an ordinary write.
-        if not isinstance(data, bytes) or len(data) > DATA_BYTES_MAX or self._check is not None:
+        if not isinstance(data, bytes) or len(data) > DATA_BYTES_MAX or self._check is not None or self._admit is not None:
             self._check_data(data)
         return self._loop.write(data, done)
 
@@ -109,6 +111,8 @@ class Writes(Requests):
                 self._check(data)
             except Exception as error:
                 raise Rejected(f"the state machine refuses the write: {str(error) or type(error).__name__}") from error
+        if self._admit is not None:
+            self._admit(data)
 
     async def client_write(
         self, data: bytes, *, timeout_s: float | None = 10, expect: Expectation = NOTHING_EXPECTED

@@ -26,6 +26,9 @@ class MemoryStore(KeyValueStore):
 
     It is rebuilt from the newest snapshot and the log at every start. Call `Raft.read_index` before
     a read that must be linearizable.
+
+    It remembers the latest 65,536 idempotency keys. With `open_raft`, it also remembers those of the last two minutes, once
+    the cluster's upgrade is finished. Beyond 1,048,576 keys in that time, a write with a new key raises `Overloaded`.
     """
 
     def __init__(self) -> None:

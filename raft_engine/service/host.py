@@ -13,7 +13,9 @@ import msgspec
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
-from raft_engine.errors import RaftError, Rejected
+from raft_engine.common.system.tasks import Tasks
+from raft_engine.errors import Overloaded, RaftError, Rejected
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.server.node import Host
 from raft_engine.server.node_exposure import anyone_alarm
@@ -28,6 +30,7 @@ from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.settings import USE_TOKENS
 from raft_engine.service.state_machine import InThread, MachineMaker, MachineSource, ServedMachine, ServiceMachine, is_object
 from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.store_access.window_keeper import WindowKeeper
 from raft_engine.types.deploys import Needs, SetAside
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm
@@ -87,6 +90,7 @@ class ApplicationHost(Host):
         self._announcing: asyncio.Task[None] | None = None
         """The task in which a replicated class (`ServedMachine`) writes its version to the log after each start."""
         self._app: ManagementApp | None = None
+        self._tasks = Tasks()
 
     @property
     def handle(self) -> ServiceRaft:
@@ -125,6 +129,8 @@ class ApplicationHost(Host):
             raft.submit_forwarded(data, done)
         except Rejected as error:
             done(Refusal(RefusalCode.TARGET_REFUSED, str(error)))
+        except Overloaded as error:
+            done(error.refusal)
         except RaftError as error:
             done(Refusal(RefusalCode.NO_LEADER, str(error)))
 
@@ -148,6 +154,10 @@ class ApplicationHost(Host):
         if isinstance(self._machine.inner, ServedMachine):
             self.application = self._machine.inner.raft_application(handle)
             self._announcing = asyncio.create_task(self._machine.inner.announce(handle), name="raft-announce")
+        if isinstance(self._machine.inner, KeyValueStore):
+            window = WindowKeeper(raft, self._machine.inner)
+            self._tasks.start(window.run(), "raft-key-window")
+            raft._admit = handle._admit = window.require_room  # noqa: SLF001 (not for applications)
 
     def _running_class(self) -> ServedMachine | None:
         """Return the state machine if it is a replicated class, and its engine runs."""

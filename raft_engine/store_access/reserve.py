@@ -1,7 +1,7 @@
 """The disk reserve: the leader refuses a write that would grow the store, unless a quorum has room for it.
 
-Every write of a client passes `admits` or `admit` just before it is submitted (`admission.py`). The usual write only takes its size from
-a *credit*, a small part of the room. The voters' rooms are consulted when the credit is used up.
+Every write of a client passes `admits` or `admit` just before it is submitted (`admission.py`). The usual write only
+takes its size from a *credit*, a small part of the room. The voters' rooms are consulted when the credit is used up.
 
 `own_space.py` measures a node's disk and frees space, `voter_rooms.py` collects the measurements on the leader, and
 `room.py` has the arithmetic. Source: docs/internals/design.md.

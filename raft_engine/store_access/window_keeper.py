@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.limits import IDEMPOTENCY_WINDOW_S
-from raft_engine.errors import RaftError
+from raft_engine.errors import Overloaded, RaftError
 from raft_engine.kv import key_window
 from raft_engine.kv.commands import BadCommand, decode_command
 from raft_engine.kv.growth import serves_lock
@@ -49,7 +49,7 @@ class _Sample(NamedTuple):
 
 
 class WindowKeeper:
-    """Keeps the window for one engine. It is used on the engine's event loop.
+    """Keeps the window for one engine. It is used on the engine's event loop, except for `require_room`.
 
     Attributes:
         is_full: Whether a write with an idempotency key has to pass `admit`.
@@ -146,13 +146,24 @@ class WindowKeeper:
         Raises:
             RaftError: The store cannot be read, or the engine has stopped.
         """
-        if self.admits(data):
+        if (key := self._key_without_room(data)) is None:
             return None
-        command = decode_command(data)
-        if isinstance(command, BadCommand) or command.idempotency_key is None:
+        return await first_answer(self._raft, self._store, key, data, min(timeout_s / 2, _WAIT_S)) or _FULL
+
+    def require_room(self, data: bytes) -> None:
+        """Check an application's write, in any thread. A retry passes, because each node takes its result from the log.
+
+        Raises:
+            Overloaded: The write has a new idempotency key, and the window is full.
+        """
+        if (key := self._key_without_room(data)) is not None and self._store._result_of_repeat(key, data) is None:
+            raise Overloaded(_FULL)
+
+    def _key_without_room(self, data: bytes) -> bytes | None:
+        """Return the idempotency key of a write that the window can take only as a retry."""
+        if self.admits(data) or isinstance(command := decode_command(data), BadCommand):
             return None
         # Locks get most of the remaining room. The rest is for the writes that are admitted, but not applied yet.
         if serves_lock(command) and self._counted() < key_window.KEYS_MAX - key_window.KEYS_MIN // 8:
             return None
-        answer = await first_answer(self._raft, self._store, command.idempotency_key, data, min(timeout_s / 2, _WAIT_S))
-        return answer or _FULL
+        return command.idempotency_key
