@@ -1,7 +1,8 @@
-"""Measures what a full window of idempotency keys costs one node, beside a commit that has only the short window.
+"""Measures what a full window of idempotency keys costs three nodes, beside a commit that has only the short window.
 
-The window is written into the stopped node's store, with random keys of 32 characters. A node keeps the keys that it finds
-for two minutes, so the window stays full while the puts are measured.
+The window is written into the stores of the stopped nodes. All keys are random, which is the worst case, and have 32
+characters. A node keeps the keys that it finds for two minutes, so the window stays full while the puts are measured.
+Memory, disk space and processor time are given for one node.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from statistics import mean
 from typing import Final
 
 sys.path[:0] = [str(Path(__file__).resolve().parent), str(Path(__file__).resolve().parents[1])]
@@ -33,60 +35,67 @@ from tests.acceptance.keyed_puts import put_with_new_keys
 STARTS_WITHIN_S: Final = 300
 
 
-def put(node: Ours, count: int) -> None:
-    if put_with_new_keys(int(node.urls[0].rpartition(":")[2]), count) != count:
-        raise BenchError("the node has refused a put")
+def put(cluster: Ours, count: int) -> None:
+    port = int(cluster.urls[cluster.leader(STARTS_WITHIN_S)].rpartition(":")[2])
+    if put_with_new_keys(port, count) != count:
+        raise BenchError("the leader has refused a put")
 
 
-def stop(node: Ours) -> None:
-    node.processes[0].terminate()
-    node.processes[0].wait()
+def stop(cluster: Ours) -> None:
+    """Stop all nodes, each with a snapshot."""
+    for number in range(cluster.count):
+        cluster.call(number, "/v1/trigger/snapshot", {}, STARTS_WITHIN_S)
+    for process in cluster.processes:
+        process.terminate()
+    for process in cluster.processes:
+        process.wait()
 
 
-def start(node: Ours) -> float:
-    """Start the node, and return the seconds until it has applied a write."""
+def start(cluster: Ours) -> float:
+    """Start all nodes, and return the seconds until they have applied a write."""
     begun = time.perf_counter()
-    node.restart(0)
-    node.leader(STARTS_WITHIN_S)
-    put(node, 1)
+    for number in range(cluster.count):
+        cluster.restart(number)
+    put(cluster, 1)
     return time.perf_counter() - begun
 
 
-def state_with_window(last: LogId, keys: int) -> Iterator[bytes]:
-    known = [
-        Remembered(secrets.token_hex(16).encode(), secrets.token_bytes(16), Applied(last.term, last.node_id, number))
-        for number in range(keys)
+def random_window(keys: int) -> list[Remembered]:
+    return [
+        Remembered(secrets.token_hex(16).encode(), secrets.token_bytes(16), Applied(1, 1, number)) for number in range(keys)
     ]
-    return encode_state(StateView(last, {}, (), known, Overlays(), has_long_window=keys > KEYS_MIN))
 
 
-def fill_window(directory: Path, kind: str, keys: int) -> None:
+def state_with(window: list[Remembered], last: LogId) -> Iterator[bytes]:
+    return encode_state(StateView(last, {}, (), window, Overlays(), has_long_window=len(window) > KEYS_MIN))
+
+
+def fill_window(directory: Path, kind: str, window: list[Remembered]) -> None:
     if kind == "disk":
         with closing(DiskStore(directory / "sm")) as store:
-            store.restore(state_with_window(store.last_applied, keys), store.last_applied)
+            store.restore(state_with(window, store.last_applied), store.last_applied)
     else:
         with closing(SnapshotFiles(directory)) as snapshots:
             (newest,) = snapshots.kept()
-            snapshots.build(newest.last_log_id, newest.membership, state_with_window(newest.last_log_id, keys))
+            snapshots.build(newest.last_log_id, newest.membership, state_with(window, newest.last_log_id))
 
 
 def measure(tree: Path, kind: str, keys: int, puts: int) -> str:
-    # A node that may forward takes only one write of a connection at a time.
-    settings = f'[state_machine]\nkind = "{kind}"\n[kv]\nforward_writes = false'
-    with Ours(nodes=1, tree=tree, settings=settings) as node:
-        put(node, 1)
-        node.call(0, "/v1/trigger/snapshot", {}, STARTS_WITHIN_S)
-        stop(node)
-        fill_window(node.directory / "n1", kind, keys)
-        start_s = start(node)
-        (start_cpu_s,) = node.cpu_s()
+    with Ours(tree=tree, settings=f'[state_machine]\nkind = "{kind}"') as cluster:
+        put(cluster, 1)
+        stop(cluster)
+        window = random_window(keys)
+        for number in range(1, cluster.count + 1):
+            fill_window(cluster.directory / f"n{number}", kind, window)
+        start_s = start(cluster)
+        start_cpu_s = mean(cluster.cpu_s())
         begun = time.perf_counter()
-        put(node, puts)
+        put(cluster, puts)
         rate = puts / (time.perf_counter() - begun)
-        put_us = (node.cpu_s()[0] - start_cpu_s) / puts * 1e6
-        files = node.directory.glob("n1/sm/*.db" if kind == "disk" else "n1/snapshots/*.snap")
+        put_us = (mean(cluster.cpu_s()) - start_cpu_s) / puts * 1e6
+        files = cluster.directory.glob("n1/sm/*.db" if kind == "disk" else "n1/snapshots/*.snap")
         return (
-            f"memory {node.rss_mib()[0]:.0f} MiB, state on disk {sum(path.stat().st_size for path in files) / MIB:.0f} MiB, "
+            f"memory {mean(cluster.rss_mib()):.0f} MiB, state on disk {sum(path.stat().st_size for path in files) / MIB:.0f} MiB, "
             f"start {start_s:.1f} s ({start_cpu_s:.1f} s of CPU), {rate:,.0f} keyed puts/s ({put_us:.0f} µs of CPU each)"
         )
 

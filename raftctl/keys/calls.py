@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
@@ -107,7 +108,8 @@ class Caller:
         if self.read_only and request.method != "GET":
             raise CtlError("bug", f"a dry run was about to send {request.method} {request.path}; nothing was sent")
         if request.is_write and not call.request_id:
-            call.request_id = os.urandom(16).hex()
+            # Ids that begin with the time are neighbours in the store's index, so a commit rewrites few of its pages.
+            call.request_id = f"{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}"
         call.cluster = call.cluster or self.pinned_cluster
         retries = Retries(call, self.driver.now(), self.attempt_s, request.wait_s or 0.0)
         while True:

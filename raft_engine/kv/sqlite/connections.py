@@ -103,9 +103,9 @@ UNVERIFIED_VFS: Final = "unix"
 _CHECKSUM_VFS: Final = "cksmvfs"
 """SQLite spells the name of the VFS without the "u" that the name of its extension has."""
 _CHECKSUM_BYTES: Final = 8
-_STATEMENTS_CACHED: Final = 256
-"""The size of the statement cache. The statements that write, delete and measure rows (`tables.py`) have a separate
-form for each number of rows up to 64.
+_STATEMENTS_CACHED: Final = 320
+"""The size of the statement cache. The statements that write, delete, measure and remember rows (`tables.py`)
+have a separate form for each number of rows up to 64.
 """
 _DAMAGE_ERRORS: Final = (
     "SQLITE_CORRUPT",

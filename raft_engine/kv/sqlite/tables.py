@@ -223,7 +223,14 @@ def write_items(connection: apsw.Connection, changes: Mapping[bytes, Item | None
 
 
 def write_remembered(connection: apsw.Connection, rows: Sequence[Numbered]) -> None:
-    connection.executemany("INSERT INTO remembered VALUES (?, ?, ?, ?, ?)", [_remembered_row(row) for row in rows])
+    for start in range(0, len(rows), ROWS_PER_STATEMENT):
+        batch = rows[start : start + ROWS_PER_STATEMENT]
+        connection.execute(_remember(len(batch)), [field for row in batch for field in _remembered_row(row)])
+
+
+@lru_cache(ROWS_PER_STATEMENT)
+def _remember(rows: int) -> str:
+    return f"INSERT INTO remembered VALUES {', '.join(['(?, ?, ?, ?, ?)'] * rows)}"  # noqa: S608 (placeholders only)
 
 
 @lru_cache(ROWS_PER_STATEMENT)
