@@ -256,7 +256,7 @@ class Session:
         gone = [url for url in self._without_lost_members(before, observed).values() if url and url not in after]
         if gone and after:
             text = f"access files that name {printable(' or '.join(gone))} are outdated; to replace each"
-            self.output.note(Advice(text, Command("context export", cert=FILE)))
+            self.output.note(Advice(text, Command("context export", cert=FILE), "for a token, pass --token-file instead"))
 
     def _update_directory(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
         from raftctl.credentials.folder_context import folders_of, record_members  # noqa: PLC0415 (loads tomlkit)

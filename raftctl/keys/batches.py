@@ -37,7 +37,7 @@ def encode_batch(operations: Iterable[Put | Delete | Check]) -> Batch:
         encoded.append(msgspec.json.encode(fields | {"key_base64": key}))
         size += len(encoded[-1]) + 1
         if size > BATCH_BYTES_MAX:
-            raise CtlError("too_large", f"the encoded batch has more than {BATCH_BYTES_MAX} bytes", hint="split it")
+            raise CtlError("too_large", f"in base64, the batch has more than {BATCH_BYTES_MAX} bytes", hint="split it")
     if not encoded:
         raise usage("the batch has no operations")
     return Batch(_BODY % b",".join(encoded), key)

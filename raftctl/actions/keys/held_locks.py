@@ -22,8 +22,8 @@ _NAMED_MAX: Final = 5
 _OVERRIDE: Final = "if two jobs may run at once, add --override held-locks"
 
 
-def no_held_locks(holders: Mapping[bytes, LockHolder]) -> Finding:
-    """Return the rule for a change that would break these locks."""
+def no_held_locks(holders: Mapping[bytes, LockHolder], ttl_ms: int | None = None) -> Finding:
+    """Return the rule for a change that would break these locks. `ttl_ms` is that of the only lock, if it is known."""
     if not holders:
         return finding("held-locks", True, "no held lock is affected", _REQUIRED, overridable=True)
     named = ", ".join(
@@ -33,8 +33,8 @@ def no_held_locks(holders: Mapping[bytes, LockHolder]) -> Finding:
     if len(holders) > _NAMED_MAX:
         named += f", and {len(holders) - _NAMED_MAX:,} more locks are held"
     key = as_text(next(iter(holders))) if len(holders) == 1 else KEY
-    stop = Command("kv put", key, "stopped", ttl=Placeholder("TTL"))
-    hint = Advice("to stop a holder safely, overwrite its key with the same ttl", stop, _OVERRIDE)
+    stop = Command("kv put", key, "stopped", ttl=Placeholder("TTL") if ttl_ms is None else f"{ttl_ms / 1000:.10g}s")
+    hint = Advice("to stop a holder safely, overwrite its key with the same ttl, and let it expire", stop, _OVERRIDE)
     measured = f"{named}; after this change, two jobs may run at once"
     return finding("held-locks", False, measured, _REQUIRED, hint=hint, overridable=True)
 
@@ -71,22 +71,18 @@ def check_key(session: Session, key: bytes, if_revision: int | None, new_ttl_s: 
     """
     try:
         with session.deadline.aside(session.deadline.left_s):
-            holder = _find_holder_at_risk(session, key, if_revision, new_ttl_s, url)
+            found = _judge_write(session, key, if_revision, new_ttl_s, url)
     except CtlError as error:
         if "held-locks" not in session.flags.override:
             raise  # the write would fare no better at this node, so both are tried again
         found = _unchecked(error)
-    else:
-        found = no_held_locks({} if holder is None else {key: holder})
     judged = apply_relevant_overrides([found], session.flags.override)
     enforce(judged, f"change {printable(key.decode('utf-8', 'backslashreplace'))}")
     session.warn_of(judged)
 
 
-def _find_holder_at_risk(
-    session: Session, key: bytes, if_revision: int | None, new_ttl_s: float | None, url: str
-) -> LockHolder | None:
-    """Return the holder whose lock the write would break."""
+def _judge_write(session: Session, key: bytes, if_revision: int | None, new_ttl_s: float | None, url: str) -> Finding:
+    """Return the rule for a write of one key."""
     engine = session.engine
     new_call = partial(Call, 0.0, once=bool(url), only_at=url, needs_leader=True)
     # A follower may forward the write, although it lags and so has missed a lock or its release.
@@ -95,11 +91,11 @@ def _find_holder_at_risk(
     with ignoring("key_not_found"):
         found = engine.kv_get(key, consistency=consistency, call=new_call())
     if found is None or if_revision not in {None, found.revision} or (holder := holder_in(found.value)) is None:
-        return None
+        return no_held_locks({})
     page = engine.kv_list_with_expiry(key, new_call(), after=None, limit=1, consistency=consistency)
     if not page.expiring or page.rows[0][0] != key:  # a key sorts first among those that begin with it
-        return None
+        return no_held_locks({})
     ttl_ms = page.expiring[0].ttl_ms
     if new_ttl_s is not None and ttl_ms is not None and round(new_ttl_s * 1000) >= ttl_ms:
-        return None  # the holder cannot renew the new value, and so has stopped before that value expires
-    return holder
+        return no_held_locks({})  # the holder cannot renew the new value, and so has stopped before that value expires
+    return no_held_locks({key: holder}, ttl_ms)

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
+from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE, is_ttl_bookkeeping
 from raftctl.actions.keys import held_locks
 from raftctl.actions.keys.coordination_support import requiring_coordination
 from raftctl.actions.keys.expiring_keys import with_ttl
@@ -63,6 +63,7 @@ def put(
         raise usage("--if-absent and --if-revision are mutually exclusive")
     ttl_s = None if ttl is None else _ttl_s(ttl, key)
     data = _value(value, file)
+    _refuse_ttl_bookkeeping(key)
     _check_cluster_name(session)
     with nullcontext() if ttl_s is None else requiring_coordination(session, "kv put --ttl"):
         if session.flags.dry_run:
@@ -87,6 +88,12 @@ def _ttl_s(ttl: str, key: str) -> float:
     return ttl_s
 
 
+def _refuse_ttl_bookkeeping(key: str) -> None:
+    if is_ttl_bookkeeping(typed_bytes(key)):
+        message = f"the nodes keep track of ttls in {printable(key)}; without it, keys would not expire"
+        raise CtlError("refused", message, unchanged=True, hint="to make a key permanent, write it without --ttl")
+
+
 def _ttl_field(ttl_s: float | None) -> dict[str, int]:
     return {} if ttl_s is None else {"ttl_ms": round(ttl_s * 1000)}
 
@@ -97,6 +104,7 @@ def _ttl_words(ttl_s: float | None) -> str:
 
 def delete_one(session: Session, key: str, if_revision: int | None) -> None:
     """Carry out `kv delete KEY`."""
+    _refuse_ttl_bookkeeping(key)
     _check_cluster_name(session)
     # With --if-revision, a missing key is a failed condition, and not a deletion that is already done.
     found = read_key(session, typed_bytes(key)) if if_revision is None else None

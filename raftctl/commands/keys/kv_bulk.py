@@ -388,9 +388,8 @@ def _whole_export(completeness: Completeness) -> Finding:
     if completeness.is_cut:
         gap = f"the export ends after {counted(completeness.keys, 'key')}, without its last line"
     hint = "export the keys again; if you have filtered the file, or want this part anyway, add --override whole-export"
-    return finding(
-        "whole-export", not gap, gap or "the export is complete", "a complete export", hint=hint, overridable=True
-    )
+    seen = "the export has its last line" if completeness.ended else "the file does not show whether it is complete"
+    return finding("whole-export", not gap, gap or seen, "a complete export", hint=hint, overridable=True)
 
 
 def _ttl_known(completeness: Completeness) -> Finding:

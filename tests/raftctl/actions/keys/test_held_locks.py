@@ -48,7 +48,14 @@ def names_holder(text):
 def test_the_command_is_refused_with_the_safe_way(cluster, raftctl, line):
     error = raftctl(f"{line} -o json", code=5).error
     assert (error["rule_ids"], names_holder(error["message"])) == (["held-locks"], True)
-    assert advised(error) == ["raftctl kv put jobs/mail stopped --ttl TTL"]
+    is_single = line.startswith(("kv put jobs/mail", "kv delete jobs/mail"))
+    assert advised(error) == [f"raftctl kv put jobs/mail stopped --ttl {'15s' if is_single else 'TTL'}"]
+    assert cluster.mutations == []
+
+
+@pytest.mark.parametrize("line", ["kv delete raftctl/ttl", f"kv put {record_key(KEY).decode()} v"])
+def test_no_command_changes_what_lets_a_lock_expire(cluster, raftctl, line):
+    assert "would not expire" in raftctl(f"{line} -o json", code=5).error["message"]
     assert cluster.mutations == []
 
 

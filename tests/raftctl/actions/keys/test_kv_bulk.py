@@ -251,6 +251,8 @@ def test_an_export_that_is_cut_at_any_line_is_refused(keys, raftctl, tmp_path):
         file.write_bytes(b"".join(lines[:count]))
         assert ["whole-export"] == raftctl(f"kv import {file} {CONFIRMED} -o json", code=5).error["rule_ids"]
     raftctl(f"kv import {file} {CONFIRMED} --override whole-export")
+    file.write_bytes(b"".join(lines[1:-1]))
+    assert "does not show whether it is complete" in raftctl(f"kv import {file} --dry-run -o json").out
     for kept, warnings in (([], 1), ([lines[0], lines[-1]], 0), (lines[1:-1], 0), ([*lines[::-1], *lines], 0)):
         file.write_bytes(b"".join(kept))
         assert warnings == len(raftctl(f"kv import {file} {CONFIRMED} -o json").document["warnings"])
