@@ -327,6 +327,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         leader_priority: The node's `raft.leader_priority`.
         upgrade_finished: Whether the cluster has taken the last step of the upgrade to this node's release. The
             field is omitted if the node cannot tell yet, and by a release that has no such step.
+        level: The highest level of stored formats that the node's program reads. It is omitted for 0.9.0, whose level is 0.
         stalled_recently: Whether, within the last 20 times `stall_timeout_ms`, the node has waited for its disk
             long enough for a leader to hand over.
     """
@@ -386,3 +387,4 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     reading: bool = False
     reserve: Reserve | None = None
     upgrade_finished: bool | None = None
+    level: int = 0

@@ -24,6 +24,7 @@ from raft_engine.types.comparison import Comparison
 from raft_engine.types.durations import median
 from raft_engine.types.hints import steps_of
 from raft_engine.types.ids import Incarnation, LogIndex, Millis, NodeId, PeerId, Term
+from raft_engine.types.levels import LEVEL
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics, ReplicationMetrics, RuntimeFlags, ServerState
@@ -146,6 +147,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> stat
         log_bytes=log_bytes,
         reserve=reserve_body(node),
         upgrade_finished=_is_upgrade_finished(metrics),
+        level=LEVEL,
         kv=status_reply.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes),
         run=None if counts.lock is None else counts.lock.summary(node.cluster_id, dt.datetime.now(dt.UTC)),
         out_of_service=metrics.out_of_service or None,

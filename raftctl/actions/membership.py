@@ -203,6 +203,8 @@ def finish_upgrade(session: Session, observed: Observation) -> Action:
             "the earlier release can then neither open the nodes' data nor join the cluster; this cannot be undone"
         ],
     )
+    if observed.is_upgrade_finished:
+        return replace(action, tier=Tier.MILD, steps=["the upgrade is finished already"], has_work=False)
     return replace(action, tier=Tier.SEVERE)
 
 

@@ -20,6 +20,7 @@ from raftctl.credentials.renewal import FOLDER, in_folder
 from raftctl.text import quoted
 
 SIGHUP: Final = "then send SIGHUP to each process"
+RUNS_EARLIER_RELEASE: Final = "runs an earlier release, which the cluster refuses since its upgrade was finished"
 _CREDENTIALS_IN_POD: Final = "/etc/raft/secret/"
 _DEFAULT_FOLDER: Final = Path(FOLDER)
 
@@ -69,6 +70,13 @@ def to_install(observed: Observation) -> Advice:
     if not observed.are_services:
         return Advice()
     return Advice(Command("cluster new", observed.cluster or NAME, HOST), "then", Command("cluster apply", package=DIR))
+
+
+def to_install_release(observed: Observation) -> Advice:
+    """Return how an outdated member gets the release of the others."""
+    if observed.are_services:
+        return Advice("install the release of the other members", Command("cluster apply", package=DIR))
+    return Advice("start that node with the release of the other members")
 
 
 def to_grow(observed: Observation) -> Advice:

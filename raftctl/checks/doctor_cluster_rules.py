@@ -12,7 +12,7 @@ from typing import Final
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
 from raft_engine.common.net.endpoint_urls import exposes_secret
 from raftctl.advice import DIR, FILE, Advice, Command, Hint, OtherCommand, see
-from raftctl.checks.deployment_advice import to_change_settings, to_grow
+from raftctl.checks.deployment_advice import RUNS_EARLIER_RELEASE, to_change_settings, to_grow, to_install_release
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import link_obstacles
 from raftctl.checks.doctor_machine_rules import still_serving
@@ -438,6 +438,8 @@ def _to_finish_upgrade(facts: DoctorInput) -> Advice:
 
 
 def _upgrade_finished(facts: DoctorInput) -> Iterator[Diagnosis]:
+    for node in facts.now.outdated_members:
+        yield Diagnosis(Severity.BAD, RUNS_EARLIER_RELEASE, to_install_release(facts.now), node)
     if facts.now.awaits_last_step:
         evidence = "the upgrade is not finished, so whatever the earlier release cannot read is still switched off"
         yield Diagnosis(Severity.WARN, evidence, Advice("once you no longer need the way back", Command("finish-upgrade")))

@@ -174,10 +174,17 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
     shared = {name for one in reporting.values() for name in one.settings if name.startswith(_SHARED)}
     for name in sorted(shared - PER_NODE):
         nodes_by_value = _nodes_by_value(reporting, name)
-        if len(nodes_by_value) > 1:
+        if len(nodes_by_value) > 1 and (name in _OF_ACCESS or not _follows_versions(facts, nodes_by_value)):
             each = "; ".join(f"{value} on {node_list(nodes)}" for value, nodes in nodes_by_value.items())
             severity = Severity.WARN if name in _OF_ACCESS else Severity.INFO
             yield Diagnosis(severity, f"{name} differs: {each}", _to_align(facts, name))
+
+
+def _follows_versions(facts: DoctorInput, nodes_by_value: Mapping[str, list[int]]) -> bool:
+    """Return whether the nodes of each version agree, as they do when an upgrade changes a default."""
+    versions = {status.node_id: status.version for status in facts.now.statuses}
+    pairs = {(versions.get(node), value) for value, nodes in nodes_by_value.items() for node in nodes}
+    return len(pairs) == len({version for version, _value in pairs})
 
 
 def _nodes_by_value(reporting: Mapping[int, NodeSettings], setting: str) -> dict[str, list[int]]:

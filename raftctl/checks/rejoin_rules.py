@@ -14,7 +14,7 @@ from collections.abc import Collection
 from typing import Final
 
 from raftctl.advice import Advice, Command, Hint, see
-from raftctl.checks.deployment_advice import to_grow
+from raftctl.checks.deployment_advice import RUNS_EARLIER_RELEASE, to_grow, to_install_release
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import (
     check_intact_copy,
@@ -67,6 +67,7 @@ def rejoin_rules(
     """
     return [
         _identity(observed, target),
+        *_release(observed, target),
         one_leader(observed),
         _not_leader(observed, target),
         config_settled(observed, target),
@@ -104,6 +105,14 @@ def comparable(observed: Observation, target: int) -> list[Finding]:
     nodes_run = node_list(differing, "runs", "run")
     measured = f"{nodes_run} a different version than node {target}, so the rebuilt data may stay unverified"
     return [warning("comparable", measured, "finish the upgrade first")]
+
+
+def _release(observed: Observation, target: int) -> list[Finding]:
+    """Refuse a node that no leader would admit."""
+    if target not in observed.outdated_members:
+        return []
+    measured = f"node {target} {RUNS_EARLIER_RELEASE}"
+    return [finding("all-upgraded", False, measured, "the new release", hint=to_install_release(observed))]
 
 
 def _identity(observed: Observation, target: int) -> Finding:
@@ -280,6 +289,7 @@ def blank_rules(
     is_yet_to_start = starts and observed.status(target) is None
     return [
         _blank_target(observed, target, starts=starts, retires=retires, loss_is_confirmed=is_asked),
+        *_release(observed, target),
         one_leader(asked_about_leader),
         config_settled(observed, target),
         others_healthy(observed, target),

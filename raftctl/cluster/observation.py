@@ -615,6 +615,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return any(status.upgrade_finished for status in self.of_members)
 
     @property
+    def outdated_members(self) -> list[int]:
+        """The members that run a release which the others refuse, because they have finished their upgrade."""
+        needed = min((status.level for status in self.of_members if status.upgrade_finished), default=0)
+        return [status.node_id for status in self.of_members if status.level < needed]
+
+    @property
     def awaits_last_step(self) -> bool:
         """Whether all members that answer offer the last step of an upgrade, and the cluster has not taken it."""
         return {status.upgrade_finished for status in self.of_members} == {False}

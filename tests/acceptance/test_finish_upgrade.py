@@ -55,7 +55,8 @@ def test_the_step_waits_for_every_member_and_then_shuts_out_the_last_release(mak
     restart(old, ROOT)
     cluster.healthy()
     assert doctor(cluster)["upgrade-finished"]["fix"].endswith("raftctl finish-upgrade")
-    assert [cluster.raftctl("finish-upgrade", *SURE).data["changed"] for _ in range(2)] == [True, False]
+    assert cluster.raftctl("finish-upgrade", *SURE).data["changed"]
+    assert not cluster.raftctl("finish-upgrade", "-o", "json").data["changed"]
     cluster.settled()
     assert "upgrade-finished" not in doctor(cluster)
     assert "finish-upgrade" in cluster.raftctl("history").stdout
@@ -78,6 +79,8 @@ def test_the_step_waits_for_every_member_and_then_shuts_out_the_last_release(mak
     leader.post("/v1/trigger/allow-next-revert", {"to": 3}).raise_for_status()
     wait_until(lambda: "finished its upgrade" in leader.log.read_text("utf-8"), "the leader refuses the empty node")
     assert old.status()["last_log"] is None
+    assert doctor(cluster)["upgrade-finished"]["node"] == 3
+    assert "all-upgraded" in cluster.raftctl("rejoin-node", "3", *SURE, code=5).error["rule_ids"]
     cluster.raftctl("member", "remove", "3", *SURE)
     assert "earlier release" in str(cluster.raftctl("member", "add", old.member, *SURE, code=None).error)
 

@@ -228,6 +228,7 @@ async def test_status_of_a_leader_has_every_field_of_the_contract(node, client):
         "leader_priority": 0,
         "stalled_recently": False,
         "upgrade_finished": False,
+        "level": 1,
         "runtime_config": {"enable_tick": True, "enable_heartbeat": True, "enable_elect": True, "enable_pre_vote": True},
         "alarms": [
             {

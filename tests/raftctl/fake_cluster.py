@@ -171,6 +171,7 @@ class FakeCluster:
             free_bytes=10**11,
             kv=status_reply.KeyValueCounts(keys=0, bytes=0),
             upgrade_finished=True,
+            level=1,
         )
         return json.loads(msgspec.json.encode(status))
 

@@ -606,6 +606,12 @@ def test_settings_that_differ_are_named(cluster, raftctl, name, code):
     assert one["evidence"] == f"{name} differs: 0 on nodes 1 and 2; 1 on node 3"
 
 
+def test_a_default_that_an_upgrade_changes_is_no_difference(cluster, raftctl):
+    cluster.settings = {node: {"settings": {"kv.forward_writes": node == 3}} for node in cluster.nodes}
+    cluster.nodes[1]["version"] = cluster.nodes[2]["version"] = "0.9.0"
+    assert [one["rule"] for one in raftctl("doctor -o json").data["findings"]] == ["versions"]
+
+
 def test_a_change_of_voters_is_not_advised_as_workable_without_a_quorum(cluster, raftctl):
     four_voters(cluster)
     cluster.down |= {2: REFUSED, 3: REFUSED}
