@@ -5,7 +5,8 @@ After a failure, the endpoint's idle connections are closed,
 because a balancer may have tied them to the node that has failed.
 
 A write is repeated with the same idempotency key. The store remembers only the latest keys of all clients, and each
-takes a revision. So a retry is trusted only if it is close enough to a revision from before the first attempt.
+takes a revision. So a retry is trusted only if it is close enough to a revision from before the first attempt, or if the
+cluster had finished its upgrade by then, and so still remembers the key for its age.
 Source: docs/clients.md.
 """
 
@@ -23,7 +24,7 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from raft_engine.common.limits import IDEMPOTENCY_KEYS_REMEMBERED
+from raft_engine.common.limits import IDEMPOTENCY_KEYS_PER_WINDOW, IDEMPOTENCY_KEYS_REMEMBERED, IDEMPOTENCY_WINDOW_S
 from raftctl.client.access import Access
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import is_plain, missing_reply, traced
@@ -32,7 +33,7 @@ from raftctl.client.key_protocol import duration, escaped
 from raftctl.client.replies import decode_status, failure, lacks_verdict, problem_of, require_endpoint, require_explanation
 from raftctl.client.tls import explained
 from raftctl.client.transport import Attempt, NoReplyError, NotSentError
-from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, ExitCode, or_error
 from raftctl.keys.driver import Driver
@@ -46,6 +47,8 @@ POSITION_AGE_MAX_S: Final = 10.0
 _PAUSE_MIN_S: Final = 0.001
 _IDENTITY_POLL_S: Final = 0.01
 _STATUS: Final = "/v1/status"
+_YOUNG_S: Final = 0.95 * IDEMPOTENCY_WINDOW_S
+"""The age up to which a key is trusted to be in the window. The leader's clock may run faster than the client's."""
 
 
 @dataclass(slots=True, repr=False)
@@ -204,13 +207,14 @@ class Caller:
                 await self._probe(url, request.key, call, retries)
                 retries.check_time(self.driver.now())
             call.before = self.endpoints.position
+            call.begun_at = self.driver.now(), time.time()
             call.access_version = self.access.version
         call.undecided += 1  # it stays so if the attempt is interrupted
         try:
             reply = await self._send(url, request, call, retries)
             reply = require_endpoint(require_explanation(reply, request.method, url), request.method, url, request.path)
             if request.is_write and call.undecided > 1:
-                _check_retry(reply, call, self.access.version)
+                await self._check_retry(reply, url, call, retries)
             result = request.decode(reply, url)
         except CtlError as error:
             if not error.meaning.may_have_taken_effect:
@@ -221,6 +225,48 @@ class Caller:
         call.has_succeeded = True
         call.undecided -= 1
         return result
+
+    async def _check_retry(self, reply: Reply, url: str, call: Call, retries: Retries) -> None:
+        """Check that the verdict on a repeated write also covers the earlier attempts that may have taken effect."""
+        if reply.status not in {HTTPStatus.OK, HTTPStatus.PRECONDITION_FAILED} or call.before is None:
+            return
+        revision = _applied(reply) or 0
+        with contextlib.suppress(msgspec.MsgspecError, ValueError, TypeError, AttributeError):  # `decode` reports that
+            verdict = msgspec.json.decode(reply.body)
+            call.is_duplicate = verdict.get("duplicate") is True
+            if reply.status == HTTPStatus.OK:
+                revision = int(verdict.get("revision"))
+        earlier_attempts = call.undecided - 1
+        if call.is_duplicate and earlier_attempts == 1:  # among several, it may be the duplicate of a late one
+            return
+        why = _why_forgotten(call.before, call.answered_by or call.before.cluster, revision)
+        if self.access.version != call.access_version:  # credentials with other prefixes have other idempotency keys
+            why = "the client's credentials changed before its retry"
+        elif why and await self._is_in_long_window(call.before, revision, url, call, retries):
+            return
+        if why:
+            call.before = None  # a caller that repeats the call has been told
+            outcome = "twice" if reply.status == HTTPStatus.OK else "before its condition ceased to hold"
+            message = f"the write may have been carried out {outcome}: {why}"
+            raise ForgottenError("outcome_unknown", message, hint="read the key before you retry")
+
+    async def _is_in_long_window(self, before: Position, revision: int, url: str, call: Call, retries: Retries) -> bool:
+        """Return whether the cluster has promised to remember the first attempt, because that was made so recently."""
+        monotonic_s, wall_s = call.begun_at
+        age_s = max(self.driver.now() - monotonic_s, time.time() - wall_s)  # only the wall clock counts a machine's sleep
+        if (
+            before.cluster != call.answered_by
+            or age_s >= _YOUNG_S
+            or revision - before.revision > IDEMPOTENCY_KEYS_PER_WINDOW
+        ):
+            return False
+        try:
+            status = decode_status(await self._exchange(url, Request("GET", _STATUS, _ignore_reply), call, retries))
+        except CtlError:
+            return False
+        if status is None or status.cluster_id != before.cluster or not status.upgrade_finished:
+            return False
+        return index_of(status.membership.log_id) <= before.revision  # the last step of an upgrade is a new membership
 
     async def _probe(self, url: str, key: bytes, call: Call, retries: Retries) -> None:
         """Learn the present revision from the headers of a read. A node's refusal is left to the write itself.
@@ -306,29 +352,6 @@ def add_time_limits(request: Request[T], retries: Retries, now: float) -> str:
 
 class ForgottenError(CtlError):
     """The store may not have recognised a retry. A further retry would not tell more."""
-
-
-def _check_retry(reply: Reply, call: Call, access_version: int) -> None:
-    """Check that the verdict on a repeated write also covers the earlier attempts that may have taken effect."""
-    if reply.status not in {HTTPStatus.OK, HTTPStatus.PRECONDITION_FAILED} or call.before is None:
-        return
-    revision = _applied(reply)
-    with contextlib.suppress(msgspec.MsgspecError, ValueError, TypeError, AttributeError):  # `decode` reports that
-        verdict = msgspec.json.decode(reply.body)
-        call.is_duplicate = verdict.get("duplicate") is True
-        if reply.status == HTTPStatus.OK:
-            revision = int(verdict.get("revision"))
-    earlier_attempts = call.undecided - 1
-    if call.is_duplicate and earlier_attempts == 1:  # among several, it may be the duplicate of a late one
-        return
-    why = _why_forgotten(call.before, call.answered_by or call.before.cluster, revision or 0)
-    if access_version != call.access_version:  # credentials with other prefixes have other idempotency keys
-        why = "the client's credentials changed before its retry"
-    if why:
-        call.before = None  # a caller that repeats the call has been told
-        outcome = "twice" if reply.status == HTTPStatus.OK else "before its condition ceased to hold"
-        message = f"the write may have been carried out {outcome}: {why}"
-        raise ForgottenError("outcome_unknown", message, hint="read the key before you retry")
 
 
 def _why_forgotten(before: Position, cluster: str, revision: int) -> str:

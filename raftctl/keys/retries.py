@@ -69,6 +69,7 @@ class Call:
         errors: The last error of each endpoint.
         undecided: The number of attempts that may have taken effect without saying so.
         before: A position before the first of those attempts.
+        begun_at: When that attempt began, on the driver's clock and on the wall clock.
         access_version: The version of the credentials at that time.
     """
 
@@ -92,6 +93,7 @@ class Call:
     errors: dict[str, CtlError] = field(default_factory=dict)
     undecided: int = 0
     before: Position | None = None
+    begun_at: tuple[float, float] = (-math.inf, -math.inf)
     access_version: int = 0
 
     @property

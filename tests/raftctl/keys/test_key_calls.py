@@ -2,6 +2,7 @@
 
 import json
 import math
+import time
 
 import pytest
 
@@ -27,7 +28,7 @@ from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.errors import public_errors
 from raftctl.keys.store import Store
 from raftctl.keys.threads import run
-from tests.raftctl.fake_cluster import with_type
+from tests.raftctl.fake_cluster import log_id, with_type
 
 START = 1_000_000
 LATE = START + 65_537
@@ -53,6 +54,7 @@ class Script:
         self.applied = START
         self.probe_s = 0.0
         self.probe_reply = None
+        self.status = None
         self.sent = []
         self.disconnected = []
         endpoints = Endpoints([f"http://{host}" for host in hosts])
@@ -68,6 +70,8 @@ class Script:
         self.disconnected.append(endpoint)
 
     async def send(self, attempt):
+        if attempt.path == "/v1/status" and self.status is not None:
+            return reply(**self.status)
         if not attempt.path.startswith(("/v1/kv", "/v1/changes")):
             return Reply(503, {}, b"the balancer passes on only requests for keys")
         if attempt.path == "/v1/kv/k?consistency=stale":
@@ -278,6 +282,48 @@ def test_a_retry_after_the_key_may_be_forgotten_is_an_unknown_outcome(answers):
 )
 def test_a_retry_that_cannot_have_written_twice_succeeds(answers):
     assert Script(*answers).put() >= LATE - 1
+
+
+def of_finished_cluster(*answers, **status):
+    script = Script(*answers)
+    script.status = {"cluster": "demo", "node_id": 1, "cluster_id": "c1", "membership": {"log_id": log_id(START)}}
+    script.status |= {"upgrade_finished": True} | status
+    return script
+
+
+def test_a_finished_cluster_remembers_a_key_for_its_age():
+    assert of_finished_cluster(HANGS, written(LATE)).put() == LATE
+    with pytest.raises(PreconditionFailed):
+        of_finished_cluster(HANGS, reply(412, LATE, code="precondition_failed")).put()
+
+
+@pytest.mark.parametrize(
+    ("revision", "status"),
+    [
+        (LATE, {"upgrade_finished": False}),
+        (LATE, {"upgrade_finished": None}),
+        (LATE, {"membership": {"log_id": log_id(START + 1)}}),
+        (LATE, {"cluster_id": "c2"}),
+        (START + 2**20 + 1, {}),
+    ],
+)
+def test_a_late_retry_is_unknown_unless_the_long_window_covers_the_first_attempt(revision, status):
+    with pytest.raises(OutcomeUnknown):
+        of_finished_cluster(HANGS, written(revision), **status).put()
+
+
+@pytest.mark.parametrize("clock", ["monotonic", "wall"])
+def test_a_late_retry_after_two_minutes_is_unknown(monkeypatch, clock):
+    def after_two_minutes(_attempt):
+        if clock == "wall":
+            monkeypatch.setattr(time, "time", lambda later=time.time() + 120: later)  # noqa: B008
+        else:
+            script.time += 120
+        return written(LATE)
+
+    script = of_finished_cluster(HANGS, after_two_minutes)
+    with pytest.raises(OutcomeUnknown):
+        script.put()
 
 
 def test_what_others_wrote_while_the_client_was_idle_does_not_count():

@@ -26,6 +26,8 @@ class RememberingCluster(FakeCluster):
 
     def __init__(self):
         super().__init__()
+        for status in self.nodes.values():
+            status["upgrade_finished"] = False
         self.revision = 100
         self.revisions = {}
         self.writes = []
@@ -149,6 +151,18 @@ def test_a_command_waits_for_blank_nodes_after_a_lost_reply(cluster, raftctl):
 def test_the_library_waits_for_blank_nodes(cluster):
     answer(cluster, *[problem(409, "blank")] * 9)
     assert error_of_put(Keys.from_context()) is None
+
+
+def test_a_command_trusts_a_late_retry_in_a_finished_cluster(cluster, raftctl):
+    def lose_request(_request):
+        cluster.revision += 70_000
+        raise httpx.ReadError("reset")
+
+    for status in cluster.nodes.values():
+        status["upgrade_finished"] = True
+    answer(cluster, lose_request)
+    raftctl("kv put k v")
+    assert [OURS] == cluster.writes
 
 
 def test_a_write_that_may_be_forgotten_advises_no_longer_timeout(cluster, raftctl):
