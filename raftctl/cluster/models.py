@@ -364,7 +364,7 @@ class ExpiringKey(msgspec.Struct, frozen=True, gc=False):
 
 
 class KeyPage(msgspec.Struct, frozen=True):
-    """One page of a list. The page has `rows` (key, value, revision), `keys`, a `count` or the `usage`, as requested.
+    """One page of a list. The page has `rows` (key, value, revision), `keys` and their `sizes`, a `count` or the `usage`.
 
     `next` is the key after which to continue, or None if there are no more keys. The page reflects at
     least the entries up to `applied`, and no later one if it is `exact`.
@@ -375,6 +375,7 @@ class KeyPage(msgspec.Struct, frozen=True):
 
     rows: list[tuple[bytes, bytes, int]] = []
     keys: list[bytes] = []
+    sizes: list[int] = []
     count: int = 0
     next: bytes | None = None
     applied: int = 0

@@ -211,7 +211,7 @@ class EngineClient(HttpClusterClient):
     def kv_list(
         self, prefix: bytes, call: Call, *, after: bytes | None, limit: int, consistency: str, content: str
     ) -> KeyPage:
-        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `count` or `usage`."""
+        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `sizes`, `count` or `usage`."""
         return key_page(self._read(f"{list_path(prefix, after, consistency)}&limit={limit}&packed={content}", call).body)
 
     def kv_list_with_expiry(

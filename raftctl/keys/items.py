@@ -7,9 +7,10 @@ from contextlib import aclosing, closing
 from typing import Self
 
 from raftctl.cluster.models import KeyPage
+from raftctl.errors import CtlError
 from raftctl.keys.cursor import Cursor
 from raftctl.keys.errors import public_errors
-from raftctl.keys.listing import Listing, Source
+from raftctl.keys.listing import Listing, Source, no_moment
 from raftctl.keys.retries import Call
 from raftctl.keys.slots import acquire_slot
 from raftctl.keys.store import Store
@@ -29,7 +30,12 @@ def new_listing(store: Store, prefix: bytes, new_call: Callable[[], Call]) -> Li
 
 async def _read_pages(listing: Listing) -> AsyncGenerator[KeyPage, None]:
     with public_errors(is_read=True), closing(listing):
-        await listing.read()
+        try:
+            await listing.read()
+        except CtlError as error:
+            if error.code == "other_cluster" and listing.page_count:  # the settings are right, as the first page shows
+                raise no_moment("another cluster has taken over, as after a restore") from error
+            raise
         async with aclosing(listing.pages()) as pages:
             async for page in pages:
                 yield page

@@ -147,7 +147,7 @@ class Listing:
                     self.revision = cursor.revision
                     return
                 await self._collect_changes(await cursor.present_revision())
-            raise _no_moment(_TTL_NOT_READ)
+            raise no_moment(_TTL_NOT_READ)
 
     async def move_to(self, revision: int) -> None:
         """Make a listing that was read that of a later revision.
@@ -157,7 +157,7 @@ class Listing:
         """
         await self._collect_changes(revision, upto=revision)
         if not await self._read_unknown_ttls():
-            raise _no_moment(_TTL_NOT_READ)
+            raise no_moment(_TTL_NOT_READ)
         self.revision = self._cursor.revision = revision
 
     async def _collect_changes(self, at_least: int, upto: float = math.inf) -> None:
@@ -168,7 +168,7 @@ class Listing:
             except CtlError as error:
                 if error.code != "changes_unavailable":
                     raise
-                raise _no_moment(f"no node has the changes after revision {cursor.revision} any more") from error
+                raise no_moment(f"no node has the changes after revision {cursor.revision} any more") from error
             self._spool.add_changes(
                 (change for change in changes if change.revision <= upto and not self._is_hidden(change.key_bytes)),
                 are_ttls_known=cursor.has_renewals or self._source.read_with_ttls is None,
@@ -182,7 +182,7 @@ class Listing:
         after = b""
         key = self._spool.next_with_unknown_ttl(after)
         while key is not None:
-            page = await self._read_with_ttls(self._cursor.start, max(after, _shortly_before(key)), _REREAD_KEYS)
+            page = await self._read_with_ttls(self._cursor.start, max(after, shortly_before(key)), _REREAD_KEYS)
             present, ttls = {row[0] for row in page.rows}, page.ttls()
             while key is not None and (page.next is None or key <= page.next):
                 if key in present:
@@ -232,6 +232,8 @@ class Listing:
             rows += listed[position:before]
             is_listed = before < len(listed) and listed[before][0] == key
             position = before + is_listed
+            if revision is None and not is_listed and not self._source.only_expiring:
+                continue  # the source has skipped this key
             if revision is None:
                 row = listed[before] if is_listed else await self._read_newly_expiring(key)
             elif value is None or (self._source.only_expiring and ttl_ms is None):
@@ -253,7 +255,7 @@ class Listing:
         """Return the row of a key that its page has left out as permanent, before a renewal gave it a ttl."""
         rows = (await self._read_with_ttls(key, b"", 1)).rows
         if not rows or rows[0][0] != key or rows[0][2] > self._cursor.revision:
-            raise _no_moment("a key was changed just after it had got a ttl")
+            raise no_moment("a key was changed just after it had got a ttl")
         return rows[0]
 
 
@@ -274,11 +276,11 @@ async def bring_together(listings: Sequence[Listing], cursor: Cursor) -> None:
             await listing.move_to(present)
 
 
-def _shortly_before(key: bytes) -> bytes:
+def shortly_before(key: bytes) -> bytes:
     """Return a key that sorts before this one, with hardly any key between them."""
     return (key[:-1] + bytes([key[-1] - 1, 0xFF]))[:KEY_BYTES_MAX] if key[-1] else key[:-1]
 
 
-def _no_moment(why: str) -> CtlError:
+def no_moment(why: str) -> CtlError:
     message = f"the keys cannot be listed as they were at one moment: {why}"
     return CtlError("changes_unavailable", message, hint="try again, or list fewer keys at once")

@@ -473,6 +473,7 @@ async def test_any_key_and_value_come_back_as_they_went(client, key, value):
         ("keys", {"keys": [b"b/1"], "next": b"b/1"}),
         ("rows", {"rows": [[b"b/1", b"value", 14]], "next": b"b/1"}),
         ("revisions", {"rows": [[b"b/1", b"", 14]], "next": b"b/1"}),
+        ("sizes", {"keys": [b"b/1"], "sizes": [8], "next": b"b/1"}),
         ("count", {"count": 2}),
         ("usage", {"usage": [[b"b/1", 1, 8]], "next": b"b/1"}),
     ],

@@ -47,6 +47,7 @@ REQUESTS = {
         ("/v1/kv?prefix_base64=BASE64", ""),
         ("/v1/kv?prefix=NAME&packed=count", ""),
         ("/v1/kv?prefix=NAME&packed=usage", ""),
+        ("/v1/kv?prefix=NAME&packed=sizes", ""),
         ("/v1/kv?prefix=NAME&expiry=true", ""),
         ("/v1/kv?prefix=NAME&expiry=only", ""),
     ],

@@ -19,6 +19,11 @@ LEFTOVERS = [
         "A page of 0.9.0 does not name its exact revision.",
     ),
     (
+        "raftctl/actions/keys/key_listing.py",
+        "has no sizes",
+        "A node of 0.9.0 refuses `packed=sizes`.",
+    ),
+    (
         "raft_engine/recipes/locks.py",
         "READS_GRANTS",
         "A member of 0.9.0 passes a lock to a waiter without a further request only if the waiter's name ends with this letter.",

@@ -545,7 +545,7 @@ class KeyValueRoutes:
         packed = query.get("packed")
         if packed is not None and packed not in PACKED:
             raise malformed(
-                f"packed={printable(packed.decode('latin-1'))} must be one of rows, revisions, keys, count, usage"
+                f"packed={printable(packed.decode('latin-1'))} must be one of rows, revisions, keys, sizes, count, usage"
             )
         most = LIST_MAX if packed is None else PACKED_MAX
         limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT

@@ -14,9 +14,9 @@ from raft_engine.kv import scan_revisions
 from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.expiry import AgeClock
-from raft_engine.kv.listing import Listing, listing_of
+from raft_engine.kv.listing import Listing, WithoutHistory, listing_of
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.kv.usage import usage_page
+from raft_engine.kv.usage import STEP_KEYS, usage_page
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.protocol import schema
@@ -30,8 +30,10 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 LIST_BYTES_MAX: Final = 4 * 1024 * 1024
 """A page ends earlier if its keys and values exceed this size."""
-PACKED: Final = (b"rows", b"revisions", b"keys", b"count", b"usage")
-"""What a page in msgpack may hold: whole rows, rows without their values, only the keys, their number, or sums by prefix."""
+PACKED: Final = (b"rows", b"revisions", b"keys", b"sizes", b"count", b"usage")
+"""What a page in msgpack may hold: whole rows, rows without values, keys, keys with sizes, their number, or sums by prefix."""
+_LARGE_PAGE_KEYS: Final = 2000
+"""A page of this size has room for other keys beside the records of the history."""
 
 
 TtlFields = dict[str, int]
@@ -193,6 +195,27 @@ def page(
     return schema.KeyValueList(items, *key_as_text(following))
 
 
+class _InOneScan(WithoutHistory):
+    """Keeps a page exact although writes come between its scans, unless a look ahead has skipped the records.
+
+    A large first page reads through the records instead, so that a short listing is always a single scan.
+    """
+
+    def __init__(self, store: KeyValueStore, limit: int) -> None:
+        super().__init__(store)
+        self._is_large = limit >= _LARGE_PAGE_KEYS
+
+    def _start(self, prefix: bytes, after: bytes) -> bytes:
+        if self._is_large and not after:
+            return after
+        with scan_revisions.collecting() as revisions:
+            start = super()._start(prefix, after)
+        if start != after:
+            for revision in revisions:
+                scan_revisions.note(revision)
+        return start
+
+
 def packed_page(
     store: KeyValueStore,
     content: bytes,
@@ -212,7 +235,7 @@ def packed_page(
     """
     pacer = Pacer()
     applied = store.last_applied
-    listing = listing_of(store, prefix)
+    listing = store if listing_of(store, prefix) is store else _InOneScan(store, limit)
     body: dict[str, object] = {"applied": applied.index}
     with scan_revisions.collecting() as revisions:
         if content == b"count":
@@ -221,6 +244,8 @@ def packed_page(
             body["usage"], body["next"] = usage_page(listing, prefix, after, limit)
         elif content == b"keys":
             body["keys"], body["next"] = listing.scan_keys(prefix, after, limit)
+        elif content == b"sizes":
+            body["keys"], body["sizes"], body["next"] = listing.scan_sizes(prefix, after, min(limit, STEP_KEYS))
         elif expiry is not None:
             body["rows"], body["next"], expiring = expiry.read(listing, prefix, after, limit)
             body["expiring"] = [{"key": key, **fields} for key, fields in expiring.items()]

@@ -58,7 +58,7 @@ _PARAMETERS: Final[dict[str, str]] = {
     "limit": "Maximum number of items; default 100.",
     "after": "List or delete keys after this key. Pass `next` from the previous reply.",
     "upto_revision": "Required. Keys with a higher revision are kept. Pass the X-Raft-Applied of an earlier read.",
-    "packed": "Reply in msgpack. The value is `rows`, `revisions`, `keys`, `count` or `usage` (docs/http-api.md).",
+    "packed": "Reply in msgpack. The value is `rows`, `revisions`, `keys`, `sizes`, `count` or `usage` (docs/http-api.md).",
     "renewals": "With `true`, each renewal of a ttl is a change too. It cannot be combined with `wait`.",
     "expiry": "With `true`, a list says which of its keys have a ttl, from the same state as the values. "
     "`only` also leaves out the other keys, so a page that has a `next` may be empty.",

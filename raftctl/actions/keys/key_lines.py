@@ -20,9 +20,11 @@ A line has at most 8,388,608 characters. `foreign_exports.py` reads the files of
 from __future__ import annotations
 
 import io
+import os
 import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import contextmanager
 from itertools import chain
 from typing import BinaryIO, Final, NamedTuple
 
@@ -162,11 +164,29 @@ def _text_or_bytes(data: bytes) -> tuple[str | None, bytes | None]:
         return None, data
 
 
-def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and values of a file in order, once the whole file is known to be valid.
+class SortedLines:
+    """The keys and values of a valid file, which can be read in order any number of times."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+
+    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
+        return self._database.execute("SELECT key, value FROM lines ORDER BY key")
+
+    def only_keys(self) -> Iterator[bytes]:
+        return (key for (key,) in self._database.execute("SELECT key FROM lines ORDER BY key"))
+
+    def common_prefix(self) -> bytes:
+        first, last = self._database.execute("SELECT min(key), max(key) FROM lines").fetchone()
+        return os.path.commonprefix([first or b"", last or b""]) or b""  # noqa: RUF071 (keys are no paths)
+
+
+@contextmanager
+def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -> Iterator[SortedLines]:
+    """Check a whole file, and then yield its keys and values.
 
     Args:
-        seen: Receives the counts of the file's lines. They are complete when the first key is yielded.
+        seen: Receives the counts of the file's lines.
 
     Raises:
         CtlError: `usage` with the first invalid line; `target_failed` if there is no temporary space.
@@ -190,7 +210,7 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
             is_new = database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", (key, number, value)).rowcount
             if not is_new:
                 _check_repeated_key(database, key, value, place, number)
-        yield from database.execute("SELECT key, value FROM lines ORDER BY key")
+        yield SortedLines(database)
     except sqlite3.OperationalError as error:
         raise no_room(error) from error
     finally:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import base64
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator
+from typing import TypeVar
 
 from raftctl.cluster.models import KeyPage, Value
 from raftctl.errors import CtlError, ignoring
 from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
 from raftctl.session import Session
+
+T = TypeVar("T")
 
 PAGE_KEYS = 20_000
 """The most keys that an endpoint returns in one page."""
@@ -60,16 +63,17 @@ def read_key(session: Session, key: bytes) -> Value | None:
     return None
 
 
-def allowed_prefixes(error: CtlError) -> list[bytes]:
-    """Return the prefixes that a refusal names, or nothing if it is not about a credential that is limited to prefixes."""
-    encoded = error.measured.get("prefixes_base64")
-    return [base64.b64decode(one) for one in encoded] if error.code == "forbidden" and isinstance(encoded, list) else []
-
-
-def outermost(prefixes: Iterable[bytes]) -> list[bytes]:
-    """Return, in order, the prefixes that no other one covers."""
-    distinct = set(prefixes)
-    return sorted(one for one in distinct if not any(one.startswith(other) for other in distinct - {one}))
+def within_rights(prefix: bytes, read: Callable[[list[bytes]], T]) -> T:
+    """Call `read` with a prefix or, if the credential may read only parts of it, with the prefixes of those parts in order."""
+    try:
+        return read([prefix])
+    except CtlError as error:
+        encoded = error.measured.get("prefixes_base64") if error.code == "forbidden" else None
+        allowed = {base64.b64decode(one) for one in encoded} if isinstance(encoded, list) else set()
+        outermost = sorted(one for one in allowed if not one.startswith(tuple(allowed - {one})))
+        if not (parts := [one for one in outermost if one.startswith(prefix)]):
+            raise
+    return read(parts)
 
 
 def count_keys(session: Session, prefix: bytes, consistency: str = "linearizable") -> int:

@@ -1,15 +1,17 @@
-"""Adds up the pages in which nodes count their keys by prefix (`raft_engine/common/key_groups.py`)."""
+"""Adds up the keys of one moment by prefix (`raft_engine/common/key_groups.py`)."""
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from operator import attrgetter
 
-from raft_engine.common.key_groups import KeyGroup
-from raftctl.actions.keys.key_requests import allowed_prefixes, outermost, pages
+from raft_engine.common.key_groups import KeyGroup, groups_of
+from raftctl.actions.keys.key_listing import listed_together, size_of
+from raftctl.actions.keys.key_requests import pages, within_rights
 from raftctl.cluster.key_usage import KeyUsage, PrefixUsage
-from raftctl.errors import CtlError
+from raftctl.keys.listing import Row
 from raftctl.session import Session
 from raftctl.text import listed, printable
 
@@ -17,27 +19,51 @@ PREFIXES_MAX = 1000
 """How many of the largest prefixes are kept."""
 
 
-def read_usage(session: Session, prefix: bytes = b"", consistency: str = "linearizable") -> KeyUsage:
-    """Return the usage below a prefix, or below those parts of it that the credential may read.
+class _SeveralMomentsError(Exception):
+    """Writes may have come between the node's sums."""
+
+
+def read_usage(session: Session, prefix: bytes, consistency: str) -> tuple[KeyUsage, int | None]:
+    """Return the usage below a prefix, or below those parts of it that the credential may read, and its revision.
+
+    Stale sums may have no revision.
 
     Raises:
-        CtlError: A page could not be read within `--timeout`, or the credential may read no key with the prefix.
+        CtlError: The keys cannot be listed, or the credential may read no key with the prefix.
     """
-    try:
-        return _summed(_read_groups(session, [prefix], consistency))
-    except CtlError as error:
-        allowed = outermost(one for one in allowed_prefixes(error) if one.startswith(prefix))
-        if not allowed:
-            raise
-    names = listed([printable(one.decode("utf-8", "backslashreplace")) for one in allowed])
-    session.output.warn(f"the credential is limited, so only the keys below {names} are counted")
-    return _summed(_read_groups(session, allowed, consistency))
+
+    def read(prefixes: list[bytes]) -> tuple[KeyUsage, int | None]:
+        if prefixes != [prefix]:
+            names = listed([printable(one.decode("utf-8", "backslashreplace")) for one in prefixes])
+            session.output.warn(f"the credential is limited, so only the keys below {names} are counted")
+        with suppress(_SeveralMomentsError):
+            return _summed_by_node(session, prefixes, consistency)
+        with listed_together(session, prefixes, "sizes", consistency=consistency) as (listed_pages, revision):
+            return _summed(group for page in listed_pages for group in _groups_in(page.rows, prefixes)), revision
+
+    return within_rights(prefix, read)
 
 
-def _read_groups(session: Session, prefixes: Iterable[bytes], consistency: str) -> Iterator[KeyGroup]:
-    for prefix in prefixes:
-        for page in pages(session, prefix, "usage", consistency):
-            yield from page.usage
+def _summed_by_node(session: Session, prefixes: Iterable[bytes], consistency: str) -> tuple[KeyUsage, int | None]:
+    revisions: set[int | None] = set()
+
+    def read_groups() -> Iterator[KeyGroup]:
+        for prefix in prefixes:
+            for page in pages(session, prefix, "usage", consistency):
+                revisions.add(page.applied if page.exact else None)
+                if consistency != "stale" and (len(revisions) > 1 or None in revisions):
+                    raise _SeveralMomentsError
+                yield from page.usage
+
+    found = _summed(read_groups())
+    return found, revisions.pop() if len(revisions) == 1 else None
+
+
+def _groups_in(rows: list[Row], prefixes: Iterable[bytes]) -> list[KeyGroup]:
+    """Return the groups of a page, whose keys have one of the prefixes."""
+    if not rows:
+        return []
+    return groups_of(next(filter(rows[0][0].startswith, prefixes)), [row[0] for row in rows], list(map(size_of, rows)))
 
 
 def _summed(groups: Iterable[KeyGroup]) -> KeyUsage:

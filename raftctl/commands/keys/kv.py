@@ -355,16 +355,19 @@ def show_usage(
     """Show the number and size of keys by prefix.
 
     The largest prefix comes first. To look inside it, pass it as PREFIX. A size covers the keys and
-    their values, without the log and the overhead of the database. No values are fetched.
+    their values, without the log and the overhead of the database. The sums are of one revision.
     """
     _check_consistency(consistency)
-    found = read_usage(session, typed_bytes(prefix), consistency)
+    found, revision = read_usage(session, typed_bytes(prefix), consistency)
+    if revision is None:
+        _warn_of_several_moments(session)
     data = {
         "prefix": prefix,
         "keys": found.keys,
         "size_bytes": found.size_bytes,
         "items": found.prefixes,
         "other": {"keys": found.other.keys, "size_bytes": found.other.size_bytes},
+        "revision": revision,
     }
     table = usage_table(found, wide=session.settings.output is OutputFormat.WIDE)
     session.output.show("kv-usage", data, [table], items=found.prefixes, names=[one.prefix for one in found.prefixes])

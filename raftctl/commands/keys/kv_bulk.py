@@ -11,19 +11,18 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
-from itertools import chain, islice
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import Annotated, BinaryIO, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backups.backup_file import opened
 from raftctl.actions.backups.backup_target import UnfinishedFile, check_part_file
-from raftctl.actions.keys import held_locks, key_requests
+from raftctl.actions.keys import held_locks
 from raftctl.actions.keys.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
-from raftctl.actions.keys.key_lines import Completeness, ExportWriter, read_sorted
-from raftctl.actions.keys.key_listing import listed, pages_of
-from raftctl.actions.keys.key_requests import allowed_prefixes, count_keys, new_call, outermost
+from raftctl.actions.keys.key_lines import Completeness, ExportWriter, SortedLines, read_sorted
+from raftctl.actions.keys.key_listing import listed, listed_together, pages_of
+from raftctl.actions.keys.key_requests import count_keys, read_key, within_rights
 from raftctl.actions.keys.ttl_effects import TtlEffect, TtlEffects
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, KEY, Command
@@ -43,8 +42,6 @@ from raftctl.text import counted, for_shell, printable, typed_bytes
 _each_request = timeout_means(10.0, "Time for each request")
 _MANY_KEYS: Final = 100
 """From this number on, an import that replaces most keys of the cluster needs the cluster's name."""
-_COMPARED_KEYS: Final = 2000
-"""How many keys an import reads at once."""
 _LEFT_OUT: Final = "skipped (they belong to raftctl)"
 
 
@@ -265,18 +262,18 @@ def import_keys(
     The output of kv list -o jsonl, consul kv export and etcdctl get -w json is accepted too. If a line
     has both value and value_base64, the two must agree.
     """
-    with opened(file) as (stream, name), closing(Changes()) as changes:
-        rows, completeness = _read_valid_file(stream, name)
+    completeness = Completeness()
+    with opened(file) as (stream, name), read_sorted(stream, name, completeness) as rows, closing(Changes()) as changes:
         if completeness.flagged:
             flags = f"Consul's flags of {counted(completeness.flagged, 'key')} are not imported"
             session.output.warn(flags, always=session.output.stderr_takes_text)
         session.deadline.restart()
         cluster = _await_cluster(session)
         session.engine.stay_with_cluster()
-        cluster_keys = _ClusterKeys(session)
-        added, replaced, kept, reserved, with_ttl = _compare_with_cluster(cluster_keys, rows, changes, only_missing=missing)
+        with _listed_for_import(session, rows) as (pages, revision):
+            added, replaced, kept, reserved, with_ttl = _compare_with_cluster(pages, rows, changes, only_missing=missing)
         session.deadline.restart()
-        replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > cluster_keys.count()
+        replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > _count_readable(session)
         if not completeness.keys:
             session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
         remarks = _lines({"left unchanged": kept, _LEFT_OUT: reserved})
@@ -297,6 +294,7 @@ def import_keys(
                 "unchanged": kept.count + with_ttl.left_count,
                 "keys": replaced.names,
                 "expiring": completeness.expiring,
+                "revision": revision,
                 **with_ttl.json_fields,
             },
         )
@@ -324,12 +322,26 @@ def _await_cluster(session: Session) -> str:
                 raise
 
 
-def _read_valid_file(stream: BinaryIO, name: str) -> tuple[Iterator[tuple[bytes, bytes]], Completeness]:
-    """Check the whole file of an import. Return its sorted keys and values, and whether its exports are complete."""
-    completeness = Completeness()
-    rows = read_sorted(stream, name, completeness)
-    first_row_if_any = list(islice(rows, 1))  # `read_sorted` checks and counts all lines before it yields a row
-    return chain(first_row_if_any, rows), completeness
+@contextmanager
+def _listed_for_import(session: Session, rows: SortedLines) -> Iterator[tuple[Iterator[KeyPage], int | None]]:
+    """Yield pages with all keys of a file that the cluster has, and their revision."""
+
+    def imported_keys() -> Iterator[bytes]:
+        return (key for key in rows.only_keys() if not key.startswith(OWN_PREFIX))
+
+    def read(prefixes: list[bytes]) -> tuple[Iterator[KeyPage], int | None]:
+        allowed = tuple(prefixes)
+        for key in imported_keys():
+            if not key.startswith(allowed):
+                read_key(session, key)  # the node's refusal names the key
+        return stack.enter_context(listed_together(session, prefixes, "ttls", chosen=imported_keys()))
+
+    with ExitStack() as stack:
+        yield within_rights(rows.common_prefix(), read)
+
+
+def _count_readable(session: Session) -> int:
+    return within_rights(b"", lambda prefixes: sum(count_keys(session, prefix) for prefix in prefixes))
 
 
 class _Comparison(NamedTuple):
@@ -351,21 +363,23 @@ class _Comparison(NamedTuple):
 
 
 def _compare_with_cluster(
-    cluster_keys: _ClusterKeys, rows: Iterable[tuple[bytes, bytes]], changes: Changes, *, only_missing: bool
+    pages: Iterable[KeyPage], rows: Iterable[tuple[bytes, bytes]], changes: Changes, *, only_missing: bool
 ) -> _Comparison:
     """Compare sorted keys and values with those of the cluster, and add the necessary writes to `changes`."""
     keys = _Comparison(added=Keys(), replaced=Keys(), kept=Keys(), reserved=Keys(), with_ttl=TtlEffects())
+    in_cluster = ((*row, row[0] in ttls) for page in pages for ttls in [page.ttls()] for row in page.rows)
+    present = next(in_cluster, None)
     for key, value in rows:
         if key.startswith(OWN_PREFIX):
             keys.reserved.add(key)
             continue
-        present = cluster_keys.read(key)
-        if present is None:
+        while present is not None and present[0] < key:
+            present = next(in_cluster, None)
+        if present is None or present[0] != key:
             keys.added.add(key)
             changes.add(Change(key, value, None))
             continue
-        present_value, revision = present
-        has_ttl = cluster_keys.has_ttl(key)
+        _, present_value, revision, has_ttl = present
         is_equal = present_value == value
         if only_missing or (is_equal and not has_ttl):
             if has_ttl:
@@ -400,69 +414,6 @@ def _ttl_known(completeness: Completeness) -> Finding:
     why = f"the listing could not tell whether {counted(completeness.unknown_ttl, 'key')} had a ttl"
     hint = "list the keys again; to import them as permanent keys, add --override ttl-known"
     return unknown("ttl-known", why, required, hint=hint, overridable=True)
-
-
-class _ClusterKeys:
-    """Reads the cluster's keys for a caller that asks in ascending order, so that one page at a time is enough.
-
-    A credential that is limited to prefixes cannot list all keys. The node's refusal names the prefixes, and from
-    then on each page is read below one of them.
-    """
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self._prefixes = [b""]
-        self._prefix_of_page = b""
-        self._page: KeyPage | None = None
-        self._rows_of_page: dict[bytes, tuple[bytes, int]] = {}
-        self._expiring_of_page: set[bytes] = set()
-
-    def read(self, key: bytes) -> tuple[bytes, int] | None:
-        """Return the value and the revision of a key, or None if the cluster does not have it."""
-        try:
-            return self._read_from_page(key)
-        except CtlError as error:
-            if self._prefixes != [b""] or not (allowed := allowed_prefixes(error)):
-                raise
-        self._prefixes = outermost(allowed)
-        self._page = None
-        return self._read_from_page(key)
-
-    def has_ttl(self, key: bytes) -> bool:
-        """Return whether the key that was read last has a ttl."""
-        return key in self._expiring_of_page
-
-    def count(self) -> int:
-        """Return the number of keys that the caller may read."""
-        return sum(count_keys(self._session, prefix) for prefix in self._prefixes)
-
-    def _read_from_page(self, key: bytes) -> tuple[bytes, int] | None:
-        if self._page is None or not key.startswith(self._prefix_of_page):
-            self._page = None
-            # If no prefix fits, the key stands in for one, so that the node's refusal names it.
-            self._prefix_of_page = next(filter(key.startswith, self._prefixes), key)
-        while self._page is None or _ends_before(self._page, key):
-            self._page = _page_near(self._session, self._prefix_of_page, key, previous=self._page)
-            self._rows_of_page = {name: (value, revision) for name, value, revision in self._page.rows}
-            self._expiring_of_page = set(self._page.ttls())
-        return self._rows_of_page.get(key)
-
-
-def _ends_before(page: KeyPage, key: bytes) -> bool:
-    """Return whether a key lies beyond a page. The last page, which has no `next`, covers all further keys."""
-    last_covered_key = page.next
-    return last_covered_key is not None and last_covered_key < key
-
-
-def _page_near(session: Session, prefix: bytes, key: bytes, *, previous: KeyPage | None) -> KeyPage:
-    """Read a page that begins shortly before `key`, but not before the end of the `previous` page."""
-    # A page excludes the key `after`. To include `user/42`, ask for the keys after `user/4`, which sorts before it.
-    after = key[:-1]
-    if previous is not None and previous.next is not None:
-        after = max(after, previous.next)
-    session.deadline.restart()
-    size = min(_COMPARED_KEYS, key_requests.PAGE_KEYS)
-    return session.engine.kv_list_with_expiry(prefix, new_call(session), after=after, limit=size, consistency="linearizable")
 
 
 def _lines(keys_by_label: dict[str, Keys]) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import random
 import sqlite3
@@ -12,7 +13,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from raft_engine.kv import recent
+from raft_engine.kv import recent, scan_revisions
 from raft_engine.kv.commands import Delete, Put, encode_operations
 from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
 from raft_engine.management.http.server import ManagementServer
@@ -148,6 +149,74 @@ async def test_one_page_is_one_request_also_beside_a_writer(node, monkeypatch):
     listing = AsyncKeys(node.url, timeout_s=DEADLINE_S).list("k/")
     assert [item.key.encode() async for item in listing] == sorted(node.keys)
     assert (["/v1/kv"], max(node.states)) == (node.paths, listing.revision)
+
+
+@pytest.mark.parametrize("first_key", [b"a", b"z"])
+async def test_one_page_of_all_keys_is_one_request_although_writes_come_between_scans(node, ctl, monkeypatch, first_key):
+    monkeypatch.setattr(key_requests, "PAGE_KEYS", 20_000)
+    node.write(dict.fromkeys(NAMES) | dict.fromkeys([first_key, b"z1", b"z2", b"z3", b"raftctl/history/1"], b""))
+    revisions = itertools.count(max(node.states))
+    note = scan_revisions.note
+    monkeypatch.setattr(scan_revisions, "note", lambda _revision: note(next(revisions)))
+    assert [first_key.decode(), "z1", "z2", "z3"] == (await ctl("kv list -o name")).out.split()
+    assert ["/v1/kv"] == node.paths
+
+
+async def test_a_limited_list_of_all_keys_is_one_request_although_writes_come_between_scans(node, ctl, monkeypatch):
+    revisions = itertools.count(max(node.states))
+    note = scan_revisions.note
+    monkeypatch.setattr(scan_revisions, "note", lambda _revision: note(next(revisions)))
+    await ctl("kv list --limit 2 -o name")
+    assert ["/v1/kv"] == node.paths
+
+
+async def test_a_restore_during_a_listing_is_no_error_of_the_settings(node):
+    keys = AsyncKeys(node.url, timeout_s=DEADLINE_S)
+    read_page = keys._store.page
+
+    async def read_and_restore(*arguments):
+        page = await read_page(*arguments)
+        node.fake.cluster_id = "restored"
+        return page
+
+    keys._store.page = read_and_restore
+    with pytest.raises(Unavailable):
+        await anext(keys.list("k/"))
+
+
+@pytest.mark.parametrize("has_sizes", [True, False])
+@pytest.mark.parametrize("seed", range(2))
+async def test_the_usage_is_of_the_revision_that_it_names(node, ctl, monkeypatch, seed, has_sizes):
+    if not has_sizes:
+        monkeypatch.setattr(routes, "PACKED", (b"rows", b"usage"))
+    node.churn(seed)
+    data = (await ctl("kv usage k/ -o json")).data
+    sizes = [len(row[0] + row[1]) for row in node.rows_at(data["revision"])]
+    assert (len(sizes), sum(sizes)) == (data["keys"], data["size_bytes"])
+
+
+async def test_a_stale_usage_says_that_it_is_not_of_one_moment(node, ctl):
+    node.churn(0)
+    document = (await ctl("kv usage --consistency stale -o json")).document
+    assert (None, 1, {"/v1/kv"}) == (document["data"]["revision"], len(document["warnings"]), set(node.paths))
+
+
+def file_with(tmp_path, keys):
+    (tmp_path / "file").write_text("".join(json.dumps({"key": key.decode(), "value": "saved"}) + "\n" for key in keys))
+    return tmp_path / "file"
+
+
+@pytest.mark.parametrize("keys", [NAMES, NAMES[::7], [b"a", *NAMES[3:9], b"k/2", NAMES[-1], b"z"]])
+@pytest.mark.parametrize("seed", range(2))
+async def test_the_plan_of_an_import_has_the_keys_of_its_revision(node, ctl, tmp_path, seed, keys):
+    node.churn(seed)
+    data = (await ctl(f"kv import {file_with(tmp_path, keys)} --dry-run -o json")).data
+    assert [key for key in keys if key in node.states[data["revision"]]] == [key.encode() for key in data["keys"]]
+
+
+async def test_an_import_skips_the_keys_between_its_own(node, ctl, tmp_path):
+    await ctl(f"kv import {file_with(tmp_path, [NAMES[1], NAMES[16]])} --dry-run")
+    assert ["/v1/kv"] * 2 == node.paths
 
 
 @pytest.mark.slow

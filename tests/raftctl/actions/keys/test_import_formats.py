@@ -33,7 +33,8 @@ def of_etcd(items):
 
 
 def read(data):
-    return dict(key_lines.read_sorted(io.BufferedReader(io.BytesIO(data)), "file"))
+    with key_lines.read_sorted(io.BufferedReader(io.BytesIO(data)), "file") as rows:
+        return dict(rows)
 
 
 def values(cluster):

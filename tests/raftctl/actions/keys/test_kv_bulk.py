@@ -31,6 +31,11 @@ def keys(cluster, monkeypatch):
     return cluster.keys
 
 
+def rows_in(stream):
+    with read_sorted(stream, "file") as rows:
+        return list(rows)
+
+
 def stream_of(data):
     return io.BufferedReader(io.BytesIO(data))
 
@@ -207,7 +212,7 @@ def test_a_wrong_line_is_named_before_anything_is_written(cluster, raftctl, tmp_
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_file_from_windows_is_read(encoding):
     text = '{"key": "ü", "value": ""}\r\n\r\n'
-    assert [("ü".encode(), b"")] == list(read_sorted(stream_of(text.encode(encoding)), "file"))
+    assert [("ü".encode(), b"")] == rows_in(stream_of(text.encode(encoding)))
 
 
 _BYTES = st.binary() | st.text().map(str.encode)
@@ -218,14 +223,14 @@ _BYTES = st.binary() | st.text().map(str.encode)
 @given(st.dictionaries(_BYTES.filter(bool), _BYTES))
 def test_any_keys_and_values_survive_the_round_trip(items):
     lines = b"".join(encode_line(key, value) for key, value in items.items())
-    assert sorted(items.items()) == list(read_sorted(stream_of(lines), "file"))
+    assert sorted(items.items()) == rows_in(stream_of(lines))
 
 
 @settings(deadline=None)
 @given(st.integers(0, len(GOOD)), st.binary(max_size=4))
 def test_a_damaged_line_is_read_or_refused(place, damage):
     try:
-        list(read_sorted(stream_of(GOOD[:place] + damage + GOOD[place + 1 :]), "file"))
+        rows_in(stream_of(GOOD[:place] + damage + GOOD[place + 1 :]))
     except CtlError as error:
         assert "usage" == error.code  # noqa: PT017 (either outcome is right)
 
@@ -261,7 +266,7 @@ def test_an_export_that_is_cut_at_any_line_is_refused(keys, raftctl, tmp_path):
 def test_a_list_can_be_imported(keys, raftctl):
     listed = raftctl("kv list a/ -o jsonl").out + '{"key": "b", "value": "", "revision": "7"}'
     expected = [(key, value) for key, (value, _) in sorted(keys.items()) if key.startswith(b"a/")]
-    assert [*expected, (b"b", b"")] == list(read_sorted(stream_of(listed.encode()), "file"))
+    assert [*expected, (b"b", b"")] == rows_in(stream_of(listed.encode()))
 
 
 def test_a_plan_names_the_last_key_of_a_prefix(keys, raftctl):
