@@ -185,13 +185,21 @@ class MemberSearch:
         """Return the reply, or None if there is none, if the URL is invalid, or if the token may not go there."""
         try:
             endpoint_urls([url], has_secret=False)
-            headers = {"user-agent": "raftctl"} | self._access.headers_for(url)
-            tls = None if is_plain(url) else self._access.tls.last().context
-            return run(self.driver.send(Attempt("GET", url, "/v1/status", headers, tls=tls, timeout_s=STATUS_S)))
+            with_token = self._access.headers_for(url)
+            # A member's address may have passed to another cluster, whose nodes refuse a request that names ours.
+            is_in_doubt = bool(with_token) and url not in self.given
+            if is_in_doubt and self._get(url, "/livez", {"x-raft-cluster": self.cluster}).status != HTTPStatus.OK:
+                return None
+            return self._get(url, "/v1/status", with_token)
         except (ValueError, CtlError, NotSentError, NoReplyError):
             return None
         finally:
             self.driver.disconnect(url)
+
+    def _get(self, url: str, path: str, headers: dict[str, str]) -> Reply:
+        tls = None if is_plain(url) else self._access.tls.last().context
+        attempt = Attempt("GET", url, path, {"user-agent": "raftctl"} | headers, tls=tls, timeout_s=STATUS_S)
+        return run(self.driver.send(attempt))
 
 
 def _serves(status: NodeStatus) -> bool:

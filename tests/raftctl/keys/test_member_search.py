@@ -19,9 +19,11 @@ from raftctl.keys.calls import Caller
 from raftctl.keys.member_search import FollowingEndpoints, MemberSearch
 from raftctl.keys.store import Store
 from raftctl.keys.threads import run
+from tests.certificates import Authority
 from tests.polling import DEADLINE_S, until
 from tests.raftctl.fake_cluster import log_id, with_type
 from tests.server.node_cluster import Cluster
+from tests.tokens import hash_token
 
 REAL_ADD = member_search._Timer.add
 
@@ -200,6 +202,16 @@ def test_no_token_goes_to_a_member_in_clear_text():
     assert {attempt.endpoint for attempt in network.sent} == {"http://127.0.0.1"}
 
 
+def test_no_token_goes_to_another_cluster_at_a_members_address():
+    network = Network("a", "abc", scheme="https", token="secret")
+    network.learn()
+    network.stop("a")
+    network.run("b", "c2")
+    network.search.search()
+    assert network.get() == "c"
+    assert {attempt.endpoint[-1] for attempt in network.sent if "authorization" in attempt.headers} == {"a", "c"}
+
+
 def test_a_refused_credential_ends_the_searches(monkeypatch):
     network = Network("a")
     stops = []
@@ -273,3 +285,31 @@ async def test_the_searches_keep_no_client_alive(cluster):
     del keys
     gc.collect()
     await until(lambda: search() is None and has_no_thread())
+
+
+def secure(cluster, authority):
+    """Give the nodes TLS and the token `secret`. Their membership still names http URLs."""
+    (cluster.path / "tokens").write_text(f"write app {hash_token('secret')}\n")
+    (cluster.path / "tokens").chmod(0o600)
+    for number in cluster.files.addresses:
+        cert, key = authority.node(number)
+        tables = f'[security]\ntokens = "tokens"\n[tls]\ncert = "{cert}"\nkey = "{key}"\nca = "{authority.file}"\n'
+        cluster.files.path(number).write_text(cluster.files.path(number).read_text() + tables)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [Keys, AsyncKeys])
+async def test_a_member_is_reached_with_tls_and_a_token_only_for_its_own_cluster(cluster, kind, monkeypatch):
+    monkeypatch.setattr(member_search, "SEARCH_GAP_S", 2.0)  # constant handshakes would starve the nodes of this process
+    authority = Authority(cluster.path / "certs")
+    await cluster.stop()
+    secure(cluster, authority)
+    await cluster.start()
+    given, member, _ = (address.management.replace("http:", "https:") for address in cluster.files.addresses.values())
+    keys = kind(given, token="secret", ca_file=authority.file, timeout_s=DEADLINE_S)
+    await do(keys.put, "k", "1")
+    await until(lambda: len(keys._search._members.urls(keys._search.cluster)) == 3)
+    await cluster.stop(1)
+    assert (await do(keys.get, "k")).value == b"1"
+    of_another = MemberSearch([given], keys._search._access, ClusterIdentity(named="another"))
+    assert await asyncio.to_thread(of_another._request_status, member) is None
