@@ -22,6 +22,8 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 RETRY_S = 0.05
 """The delay between two attempts: a fraction of an election."""
+_LAST_ATTEMPT_S = 0.25
+"""The time that is kept for a last attempt, however long a pause was asked for."""
 ATTEMPT_S = 1.0
 """How long the first attempt waits for an answer. Each further attempt waits twice as long. A
 leader that was suspended or cut off never answers, and its successor is elected within a second.
@@ -136,6 +138,14 @@ class Session:
         raise SessionExpired(f"{detail}; the write was not applied")
 
 
+class AskedToPause(Exception):
+    """The cause of an attempt's error, if a gateway wants this much time before the next attempt."""
+
+    def __init__(self, pause_s: float) -> None:
+        super().__init__(f"Retry-After asks to wait for {pause_s:g} s")
+        self.pause_s = pause_s
+
+
 async def until_answered(
     send: Callable[[bytes, float], Awaitable[T]],
     data: bytes,
@@ -166,10 +176,13 @@ async def until_answered(
     unknown_outcome: OutcomeUnknown | None = None  # set once an attempt may have been applied
     while True:
         final_error: RaftError  # what to raise if no time is left for another attempt
+        asked_s = 0.0
         try:
             answer = await send(data, min(deadline - now(), attempt_s))
         except (TimeoutError, OutcomeUnknown) as error:
             attempt_s *= 2
+            if isinstance(error.__cause__, AskedToPause):
+                asked_s = error.__cause__.pause_s
             # The error of a timeout must name the caller's whole time limit, not that of this attempt.
             if isinstance(error, TimeoutError) or error.code is RefusalCode.TIMED_OUT:
                 unknown_outcome = OutcomeUnknown(timed_out(timeout_s, cause()))
@@ -186,4 +199,4 @@ async def until_answered(
             return answer, unknown_outcome is not None
         if now() + RETRY_S >= deadline:
             raise final_error
-        await style.sleep(RETRY_S)
+        await style.sleep(max(RETRY_S, min(asked_s, deadline - now() - _LAST_ATTEMPT_S)))

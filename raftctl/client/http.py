@@ -29,7 +29,7 @@ from raftctl.client.access import Access
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.connections import Transport
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
-from raftctl.client.replies import code_of, lacks_verdict
+from raftctl.client.replies import asked_pause_s, code_of, lacks_verdict
 from raftctl.client.tls import explained
 from raftctl.client.transport import (
     Attempt,
@@ -60,6 +60,8 @@ _POLL_SHARE_MAX: Final = 0.5
 """The share of the time left that a poll may take, because another request follows the poll."""
 _ENOUGH_S: Final = 0.1
 """A timeout shorter than this proves nothing: connecting and asking take two round trips, perhaps on a busy machine."""
+_LAST_TRIES_S: Final = 1.0
+"""This close to the deadline, a request is sent although a gateway has asked for a longer pause."""
 SLOW_NAME_HINT: Final = "to wait longer for the look-up, use a longer --request-timeout and --timeout"
 
 
@@ -108,6 +110,8 @@ class Http:
         self.transport = Transport()
         self._answered_polls: set[str] = set()
         """The URLs of the polls that have been answered so far."""
+        self._gateway_pages: dict[str, tuple[float, Reply]] = {}
+        """By URL, a gateway's reply with Retry-After. Until that time, it answers each GET of a command with a deadline."""
         self.identity = ClusterIdentity()
         """The cluster that requests are for. Nodes of other clusters refuse the requests. Polls carry no id."""
 
@@ -157,6 +161,9 @@ class Http:
         left_s = self.deadline.left_s
         if left_s <= 0.0:
             raise self._out_of_time(method, url)
+        page_until, page = self._gateway_pages.get(url, (0.0, None))
+        if page is not None and method == "GET" and time.monotonic() < page_until and _LAST_TRIES_S < left_s < math.inf:
+            return page
         access_version = self.access.version
         all_headers = self._headers(url, headers)
         if method != "GET":
@@ -191,6 +198,8 @@ class Http:
         if reply.status in _DENIED and not may_have_changed and self.access.refresh() != access_version:
             return self.send(method, url, body=body, headers=headers, wait_s=wait_s, within_s=within_s)
         self._extend_deadline_by_transfer(begun, size_bytes=len(body or b"") + len(reply.body))
+        if (pause_s := asked_pause_s(reply)) and lacks_verdict(reply):
+            self._gateway_pages[url] = time.monotonic() + pause_s, reply
         if url.endswith(_POLLS):
             self._answered_polls.add(url)
         return reply

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any, Final, TypeVar, cast
@@ -10,6 +9,7 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 
 from raft_engine.common.net.problem_type import PROBLEM_TYPE_PREFIX, is_verdict_of_node
+from raft_engine.common.net.retry_after import retry_after_s
 from raftctl import signals
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.http_types import Reply
@@ -162,19 +162,8 @@ def code_of(reply: Reply) -> str:
     return problem.code if problem is not None else ""
 
 
-def retry_after_s(reply: Reply) -> float:
-    """Return how long the header Retry-After asks to wait (RFC 9110, 10.2.3), or 0 if it is missing or malformed."""
-    text = reply.headers.get("retry-after", "")
-    if not text or text.isdecimal():
-        return float(text or 0)
-    from email.utils import parsedate_to_datetime  # noqa: PLC0415 (it loads slowly)
-
-    try:
-        date = reply.headers.get("date")  # the sender's clock may differ from ours
-        present = parsedate_to_datetime(date).timestamp() if date else time.time()
-        return max(parsedate_to_datetime(text).timestamp() - present, 0.0)
-    except (ValueError, OverflowError):
-        return 0.0
+def asked_pause_s(reply: Reply) -> float:
+    return retry_after_s(reply.headers.get("retry-after"), reply.headers.get("date"))
 
 
 def failure(reply: Reply, where: str) -> CtlError:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from raftctl.advice import Advice, Command
 from raftctl.client.http import NoTimeLeftError, no_node_answers
 from raftctl.client.http_types import Reply
-from raftctl.client.replies import code_of, retry_after_s
+from raftctl.client.replies import asked_pause_s, code_of
 from raftctl.client.tls import DistrustError
 from raftctl.deadline import last_attempt_s
 from raftctl.error_codes import Trait, meaning_of
@@ -22,8 +22,6 @@ BALANCER_TRIES: Final = 5
 """How often a failure that may be one node's is repeated. A balancer needs several tries to reach each node."""
 _FIRST_PAUSE_S: Final = 0.05
 _PAUSE_MAX_S: Final = 0.5
-_RETRY_AFTER_MAX_S: Final = 60.0
-"""A maintenance page may name hours, and a call without a time limit should notice an earlier end."""
 _GROWTH: Final = (1, 1, 2, 2, 4)
 """The factor of an attempt's time after each number of timeouts. If several attempts time out, the link may be slow."""
 _NODE_SHARE: Final = 0.8
@@ -176,8 +174,8 @@ class Retries:
 
     def note_retry_after(self, url: str, reply: Reply, now: float) -> None:
         """Record a reply's Retry-After, except during an election, which takes less than the header's unit of a second."""
-        if (wait_s := retry_after_s(reply)) and not meaning_of(code_of(reply)).has(Trait.ELECTION):
-            self._not_before[url] = now + min(wait_s, _RETRY_AFTER_MAX_S)
+        if (wait_s := asked_pause_s(reply)) and not meaning_of(code_of(reply)).has(Trait.ELECTION):
+            self._not_before[url] = now + wait_s
 
     def distrusts_all(self, urls: Sequence[str]) -> bool:
         return all(isinstance(self._call.errors.get(url), DistrustError) for url in urls)

@@ -15,6 +15,7 @@ import httpx
 import pytest
 
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
+from raft_engine.api.call_style import AWAITED
 from raft_engine.errors import TransportError
 from raft_engine.recipes import LockBusy, NotYetSupported, Shared, command, query, while_leading
 from raft_engine.recipes.client import batches
@@ -155,6 +156,25 @@ async def test_a_gateways_page_does_not_say_that_a_command_failed(start, monkeyp
 
     monkeypatch.setattr(AwaitedPool, "request", replace_reply)
     assert await shop.add("apples", 1) == 1
+
+
+@pytest.mark.parametrize(("header", "longest_s"), [("30", 30), ("7200", 60)])
+async def test_a_call_waits_as_a_gateway_asks(start, monkeypatch, header, longest_s):
+    _, (url,) = await start()
+    shop = connect(Shop, url, timeout_s=120)
+    await shop.add("apples", 0)
+    post, pages, pauses_s = AwaitedPool.request, [Response(429, retry_after=header)], []
+
+    async def answer(*arguments):
+        return pages.pop() if pages else await post(*arguments)
+
+    async def note_pause(*arguments):
+        pauses_s.append(arguments[-1])
+
+    monkeypatch.setattr(AwaitedPool, "request", answer)
+    monkeypatch.setattr(type(AWAITED), "sleep", note_pause)
+    assert await shop.add("apples", 1) == 1
+    assert max(pauses_s) == longest_s
 
 
 async def test_https_for_a_member_without_tls_gets_the_hint_to_use_http(start):

@@ -27,7 +27,7 @@ from raft_engine.common.net.lookups import awaited_addresses_of, why_unresolved
 from raft_engine.recipes.client import connections
 from raft_engine.recipes.client.connections import (
     KEEP_ALIVE_S,
-    RAFT_HEADERS,
+    KEPT_HEADERS,
     SEND_BYTES,
     NoResponseError,
     NotSentError,
@@ -86,8 +86,8 @@ class AwaitedPool:
         _TRANSPORTS_OF_REQUEST.set(transports)
         try:
             async with session.post(url + target, data=data, headers=headers, timeout=timeout, allow_redirects=False) as got:
-                # `RAFT_HEADERS` has the order of the remaining fields of `Response`.
-                return Response(got.status, await got.read(), *map(got.headers.get, RAFT_HEADERS))
+                # `KEPT_HEADERS` has the order of the remaining fields of `Response`.
+                return Response(got.status, await got.read(), *map(got.headers.get, KEPT_HEADERS))
         except aiohttp.ConnectionTimeoutError as error:
             raise NotSentError(_why_timed_out(url)) from error
         except (aiohttp.ClientConnectorError, aiohttp.InvalidURL, UnicodeError) as error:

@@ -39,9 +39,10 @@ class Response(NamedTuple):
     node: str | None = None
     leader: str | None = None
     cluster: str | None = None
+    retry_after: str | None = None
 
 
-RAFT_HEADERS: Final = ("x-raft-node", "x-raft-leader", "x-raft-cluster")
+KEPT_HEADERS: Final = ("x-raft-node", "x-raft-leader", "x-raft-cluster", "retry-after")
 """The headers that fill the last fields of a `Response`."""
 
 
@@ -189,4 +190,4 @@ class _Connection(http.client.HTTPConnection):
             content = response.read()
         if response.headers.get("content-encoding", "").lower() in {"gzip", "deflate"}:  # a proxy may compress unasked
             content = zlib.decompress(content, zlib.MAX_WBITS | 32)  # 32 accepts both formats
-        return Response(response.status, content, *map(response.headers.get, RAFT_HEADERS))
+        return Response(response.status, content, *map(response.headers.get, KEPT_HEADERS))

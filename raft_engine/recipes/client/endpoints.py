@@ -24,10 +24,12 @@ import msgspec
 
 from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
+from raft_engine.api.session import AskedToPause
 from raft_engine.common.net.endpoint_urls import endpoint_urls
 from raft_engine.common.net.hosts import host_named
 from raft_engine.common.net.lookups import begin_first_lookup
 from raft_engine.common.net.problem_type import is_verdict_of_node
+from raft_engine.common.net.retry_after import retry_after_s
 from raft_engine.common.system.file_stamp import stamp_of
 from raft_engine.common.texts.text import UnreadableTextError, read_text
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials
@@ -442,7 +444,10 @@ class Endpoints:
             self.last_failure = f"{url} replied with HTTP {response.status} {problem.code}".rstrip()
             if problem.code:
                 raise _error(url, response.status, problem)
-            raise _error_of_page(url, response.status, has_worked=bool(self._cluster))
+            error = _error_of_page(url, response.status, has_worked=bool(self._cluster))
+            if len(self._urls) == 1 and (pause_s := retry_after_s(response.retry_after)):  # or else another URL is next
+                raise error from AskedToPause(pause_s)
+            raise error
         try:
             reply = _decode_reply(response.content)
         except msgspec.MsgspecError:

@@ -26,7 +26,7 @@ import msgspec
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.exactly_once import Expired, split_data
 from raft_engine.api.pending_write import not_taken
-from raft_engine.api.session import Session, until_answered
+from raft_engine.api.session import AskedToPause, Session, until_answered
 from raft_engine.common.system.forks import PerProcess
 from raft_engine.errors import ConfigError, ForwardToLeader, OutcomeUnknown, Overloaded, Rejected, SessionExpired
 from raft_engine.recipes.calling.codec import ExactCall, Request, decode_any_call
@@ -150,6 +150,10 @@ class RemoteClient:
             reply = await self._process.get().endpoints.post("/v1/commands", {"data": data}, limit_s, to_leader=to_leader)
         except SessionExpired:
             return WriteOutcome(BEFORE_LOG, Expired(_UNREPORTED_SESSION))
+        except OutcomeUnknown as error:
+            if not to_leader and isinstance(error.__cause__, AskedToPause):  # a pause could cost the lease
+                raise error from None
+            raise
         if numbered is None:
             session_id = msgspec.msgpack.decode(reply.value)
             return WriteOutcome(BEFORE_LOG, session_id)

@@ -95,6 +95,15 @@ def test_request_and_reply(serve):
     assert {'if-match: "7"', "user-agent: raftctl", "accept-encoding: identity"} <= {*headers}
 
 
+@pytest.mark.parametrize(("timeout_s", "method", "count"), [(600, "GET", 1), (600, "PUT", 2), (0, "GET", 2)])
+def test_a_read_is_not_repeated_before_a_gateway_wants_it(serve, timeout_s, method, count):
+    asked = []
+    page = b"HTTP/1.1 503 Busy\r\nRetry-After: 60\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+    url = f"http://127.0.0.1:{serve(*[replying(page, asked=asked)] * count)}/v1/status"
+    http = Http(request_timeout_s=60.0, deadline=Deadline(timeout_s))
+    assert ([503, 503], count) == ([http.send(method, url).status for _ in range(2)], len(asked))
+
+
 def test_plain_http_follows_no_redirect_and_uses_no_proxy(serve, monkeypatch):
     for name in ("http_proxy", "https_proxy", "ALL_PROXY"):
         monkeypatch.setenv(name, "http://127.0.0.1:1")
