@@ -67,10 +67,18 @@ class Program:
 
 
 @pytest.fixture(autouse=True)
-def _interruptible():
-    """A run that ends hears no Ctrl-C any more; the process of the tests does."""
-    with signals.restored():
+def _interruptible(request: pytest.FixtureRequest):
+    """Let Ctrl-C end the tests. raftctl takes it for its own, which would only fail the test that happens to run.
+
+    A module that sends signals itself sets `SENDS_SIGNALS`.
+    """
+    with signals.restored(), pytest.MonkeyPatch.context() as patch:
+        handler = mock.Mock(wraps=signals.interrupt)
+        if not getattr(request.module, "SENDS_SIGNALS", False):
+            patch.setattr(signals, "interrupt", handler)
         yield
+    if handler.called:
+        raise KeyboardInterrupt
 
 
 @pytest.fixture

@@ -32,6 +32,7 @@ from tests.raftctl.fake_cluster import problem, url
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
 CLUSTER = RejoinCluster
+SENDS_SIGNALS = True
 LINE = "rejoin-node 3 --yes --confirm demo"
 LOADING = """
 import signal, sys

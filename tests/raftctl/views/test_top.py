@@ -18,6 +18,8 @@ from raftctl.views.dashboard import Screen, lines, plain_line
 from raftctl.views.samples import Sampler, sparkline
 from tests.raftctl.fake_cluster import REFUSED, log_id, url
 
+SENDS_SIGNALS = True
+
 
 @pytest.fixture
 def observe(cluster):
