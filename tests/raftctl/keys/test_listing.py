@@ -17,6 +17,7 @@ from raft_engine.kv import recent, scan_revisions
 from raft_engine.kv.commands import Delete, Put, encode_operations
 from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
 from raft_engine.management.http.server import ManagementServer
+from raft_engine.management.protocol.request_response import Reply
 from raft_engine.management.routes import kv as routes
 from raft_engine.management.routes.kv_table import CHANGES_QUERY
 from raftctl import __version__
@@ -261,6 +262,20 @@ async def test_several_keys_are_read_at_one_revision(node, ctl, seed):
     node.churn(seed)
     data = (await ctl(f"kv get {b' '.join(NAMES[:12]).decode()} absent -o json", code=13)).data
     assert [row for row in node.rows_at(data["revision"]) if row[0] in NAMES[:12]] == rows_in(data)
+
+
+async def test_several_keys_show_no_part_of_a_batch_if_pages_name_no_exact_revision(node, ctl, monkeypatch):
+    packed_page = routes.packed_page
+
+    def page_of_older_node(store, content, prefix, *others, **options):
+        applied = store.last_applied.index
+        if prefix == NAMES[1]:
+            node.write(dict.fromkeys(NAMES[:2]))
+        body = msgspec.msgpack.decode(packed_page(store, content, prefix, *others, **options).body)
+        return Reply(200, msgspec.msgpack.encode(body | {"applied": applied, "exact": None}), b"application/vnd.msgpack")
+
+    monkeypatch.setattr(routes, "packed_page", page_of_older_node)
+    assert [] == (await ctl("kv get k/00 k/01 -o json", code=13)).data["items"]
 
 
 @pytest.mark.parametrize("seed", range(3))
