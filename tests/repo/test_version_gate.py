@@ -12,6 +12,7 @@ READERS = {
     "raftctl/cluster/history.py": "shows the version of a start",
     "raftctl/views/cluster.py": "shows the column VERSION",
     "raftctl/checks/doctor_cluster_rules.py": "reports versions that are not equal",
+    "raftctl/checks/doctor_settings_rules.py": "compares the settings of nodes with equal versions",
     "raftctl/runbook/apply/evidence.py": "checks that a node runs what was installed",
     "raftctl/runbook/apply/runbook.py": "finds a node that does not run what is installed",
     "raftctl/runbook/apply/replaced.py": "names the versions that a run replaces",
