@@ -51,6 +51,11 @@ _YOUNG_S: Final = 0.95 * IDEMPOTENCY_WINDOW_S
 """The age up to which a key is trusted to be in the window. The leader's clock may run faster than the client's."""
 
 
+def new_request_id() -> str:
+    """Return an idempotency key. It begins with the time, so that a commit rewrites few pages of the store's index."""
+    return f"{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}"
+
+
 @dataclass(slots=True, repr=False)
 class Request(Generic[T]):
     """What a call asks.
@@ -111,8 +116,7 @@ class Caller:
         if self.read_only and request.method != "GET":
             raise CtlError("bug", f"a dry run was about to send {request.method} {request.path}; nothing was sent")
         if request.is_write and not call.request_id:
-            # Ids that begin with the time are neighbours in the store's index, so a commit rewrites few of its pages.
-            call.request_id = f"{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}"
+            call.request_id = new_request_id()
         call.cluster = call.cluster or self.pinned_cluster
         retries = Retries(call, self.driver.now(), self.attempt_s, request.wait_s or 0.0)
         while True:
