@@ -182,8 +182,8 @@ class Round:
             self._read_every_key()
         self._readers.close()
         self._history.more(10, unless=cluster.troubles)
-        self._compare()
-        if self._compared_at is None:
+        is_compared = self._compare()
+        if is_compared and self._compared_at is None:
             self._compared_at = self._history.written + 1
         self._history.more(2, unless=cluster.troubles)
         if troubles := cluster.troubles():
@@ -201,6 +201,8 @@ class Round:
                 self._history.read_all(victim)
             self._check_answers()
             repair(cluster)
+            if not is_compared:
+                self._meet_and_repair()
 
     def _read_every_key(self) -> None:
         until(lambda: self._cluster.troubles() or self._history.read(self._victim, KEYS[0]), f"{self._victim} reads")
@@ -208,8 +210,11 @@ class Round:
             if not self._history.read(self._victim, key):
                 break
 
-    def _compare(self) -> None:
-        """Have the nodes compare their states, and wait until the damaged one has done so or a problem is reported."""
+    def _compare(self) -> bool:
+        """Have the nodes compare their states, and wait until the damaged one has done so or a problem is reported.
+
+        Return False if only another node has a problem, such as an unfinished rejoin, which may have ended the wait early.
+        """
         cluster, first, polls = self._cluster, 0, itertools.count()
 
         def has_compared():
@@ -230,6 +235,8 @@ class Round:
             return False
 
         until(has_compared, f"{self._victim} compares its state")
+        troubles = cluster.troubles()
+        return not troubles or any(one.startswith(f"{self._victim}:") or "state_differs" in one for one in troubles)
 
     def _name(self, outcome: str) -> None:
         assert self.outcome != VOID or self._case.moment.startswith("rejoin"), "a problem is reported without any damage"
