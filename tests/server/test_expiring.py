@@ -68,7 +68,9 @@ class TimedCluster(Cluster):
 
     async def hand_over(self, to):
         await self.settle()
-        await self.nodes[self.leader()].raft.trigger.transfer_leader(to, wait_s=30)
+        leader = self.nodes[self.leader()].raft
+        await until(lambda: leader.node_id == to or leader.metrics().replication[to].lag == 0)
+        await leader.trigger.transfer_leader(to, wait_s=30)
         await until(lambda: {node.raft.current_leader for node in self.nodes.values()} == {to})
         await self.settle()
 
