@@ -2,12 +2,8 @@
 
 A member that rejoins needs a new value of `--initial-cluster`. If that edit matches nothing, the member
 starts as a cluster of its own, so the reader and the writer must accept the same forms. Both work on the
-nodes that PyYAML composes. The writer replaces only the text of those nodes, which keeps comments and layout,
+nodes of `yaml_nodes.py`. The writer replaces only the text of those nodes, which keeps comments and layout,
 and reads its result back.
-
-A *node* in this module is a node of the YAML tree. Its `id` is `scalar`, `sequence` or `mapping`, and its `value` is
-accordingly a string, a list of nodes, or a list of pairs of nodes. `start_mark.index` and `end_mark.index` are its
-offsets in the text.
 
 Source: Kubernetes' reference of Pod; etcd's server/etcdmain/config.go.
 """
@@ -21,7 +17,8 @@ from pathlib import Path, PurePosixPath
 from typing import Any, Final, NamedTuple
 
 from raftctl.config.reading import read_bytes
-from raftctl.errors import CtlError, or_error, os_errors_as, usage
+from raftctl.config.yaml_nodes import Edit, compose, edited, is_a
+from raftctl.errors import CtlError, or_error, os_errors_as
 
 _BYTES_MAX: Final = 1 << 20
 _AN_OPTION: Final = re.compile(r"--?[a-z]")
@@ -64,20 +61,6 @@ class _Setting(NamedTuple):
     node: Any
 
 
-class _Edit(NamedTuple):
-    """The text that replaces the characters from `start` to just before `end`."""
-
-    start: int
-    end: int
-    text: str
-
-
-def _edited(source: str, edits: Sequence[_Edit]) -> str:
-    for edit in sorted(edits, reverse=True):  # from the end, so that the other offsets stay valid
-        source = source[: edit.start] + edit.text + source[edit.end :]
-    return source
-
-
 class Manifest:
     """The container of etcd in a static pod.
 
@@ -92,19 +75,12 @@ class Manifest:
     """
 
     def __init__(self, data: bytes, where: str) -> None:
-        import yaml  # noqa: PLC0415 (slow to load, and few commands need it)
-
         self.where = where
-        try:
-            self._source = data.decode("utf-8-sig")
-            self._spec = _field(next(yaml.compose_all(self._source, yaml.SafeLoader), None), "spec")
-        except (yaml.YAMLError, UnicodeDecodeError, RecursionError) as error:
-            mark = getattr(error, "problem_mark", None)
-            place = f" at line {mark.line + 1}" if mark is not None else ""
-            raise usage(f"{where} is not valid YAML{place}", "name the static pod of etcd, or correct it") from error
+        self._source, root = compose(data, "utf-8-sig", where)
+        self._spec = _field(root, "spec")
         self._container = _container_of_etcd(self._spec)
         command_line = _items(self._container, "command") + _items(self._container, "args")
-        self._word_nodes = [node for node in command_line if _is(node, "scalar")]
+        self._word_nodes = [node for node in command_line if is_a(node, "scalar")]
         self._settings = [*self._variables(), *self._flags()]
         # If an option is set more than once, the last setting counts, so a flag overrides a variable.
         self.options = {setting.name: setting.value for setting in self._settings}
@@ -122,6 +98,8 @@ class Manifest:
 
     def on_host(self, option: str) -> str | None:
         """Return the host's path of the directory that an option names, or None if no hostPath contains the directory."""
+        if self.options.get("config-file"):  # etcd then ignores all other options
+            return None
         path = PurePosixPath(self.options.get(option, ""))
         if not path.is_absolute() or "$(" in str(path):  # Kubernetes replaces $(NAME) with a variable
             return None
@@ -145,8 +123,8 @@ class Manifest:
                 raise self._refusal(f"it has --{option}, which replaces --initial-cluster")
         wanted = {"initial-cluster": initial_cluster, "initial-cluster-state": "existing"}
         data = self._source_with_options(wanted).encode()
-        edited = or_error(Manifest, data, self.where)
-        if isinstance(edited, CtlError) or edited.options != self.options | wanted:
+        result = or_error(Manifest, data, self.where)
+        if isinstance(result, CtlError) or result.options != self.options | wanted:
             raise self._refusal("--initial-cluster cannot be set in it")
         return data
 
@@ -159,16 +137,16 @@ class Manifest:
         first_of_etcd = next((node for node in self._word_nodes if _ETCD_OPTION.match(node.value)), None)
         if first_of_etcd is not None:  # otherwise nothing is added, which the caller notices when it reads the result back
             edits.append(self._insertion(new_options, first_of_etcd.start_mark.index))
-        return _edited(self._source, edits)
+        return edited(self._source, edits)
 
-    def _replacement(self, setting: _Setting, value: str) -> _Edit:
+    def _replacement(self, setting: _Setting, value: str) -> Edit:
         """Return the edit that gives a setting a new value, and keeps a `--name=` that stands in the same scalar."""
         start = setting.node.start_mark.index
         name_part = setting.node.value.removesuffix(setting.value)  # `--name=`, or "" if the scalar is only the value
         is_block_item = self._item_prefix(start) is not None
-        return _Edit(start, setting.node.end_mark.index, _as_yaml(name_part + value, in_block=is_block_item))
+        return Edit(start, setting.node.end_mark.index, _as_yaml(name_part + value, in_block=is_block_item))
 
-    def _insertion(self, words: Sequence[str], offset: int) -> _Edit:
+    def _insertion(self, words: Sequence[str], offset: int) -> Edit:
         """Return the edit that adds items to a sequence, before the item at `offset` and in the same style."""
         prefix = self._item_prefix(offset)
         if prefix is None:  # a flow sequence, such as [a, b]
@@ -177,7 +155,7 @@ class Manifest:
             # Inserting `new`, a line break and `- ` before `old` turns the line `- old` into `- new` and `- old`.
             newline = "\r\n" if "\r\n" in self._source else "\n"
             items = [_as_yaml(word, in_block=True) + newline + prefix for word in words]
-        return _Edit(offset, offset, "".join(items))
+        return Edit(offset, offset, "".join(items))
 
     def _item_prefix(self, offset: int) -> str | None:
         """Return the indentation and the dash before an item of a block sequence; None for any other scalar."""
@@ -230,21 +208,17 @@ def _as_yaml(word: str, *, in_block: bool) -> str:
     return word if in_block and _PLAIN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
 
 
-def _is(node: Any, kind: str) -> bool:
-    return node is not None and node.id == kind
-
-
 def _field(node: Any, key: str) -> Any:
     """Return the node under `key` in a mapping, or None. If the key is repeated, the last one counts."""
-    pairs = node.value if _is(node, "mapping") else []
+    pairs = node.value if is_a(node, "mapping") else []
     return next((value for name, value in reversed(pairs) if name.value == key), None)
 
 
 def _items(node: Any, key: str) -> list[Any]:
     found = _field(node, key)
-    return found.value if _is(found, "sequence") else []
+    return found.value if is_a(found, "sequence") else []
 
 
 def _string(node: Any, key: str) -> str:
     found = _field(node, key)
-    return found.value if _is(found, "scalar") else ""
+    return found.value if is_a(found, "scalar") else ""

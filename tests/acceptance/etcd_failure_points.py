@@ -79,6 +79,7 @@ _SH = """\
 case ${1:-} in *kubeadm.sh) ;; *) exec /bin/sh "$@" ;; esac
 node=$(basename "${MANIFEST%/manifests/*}")
 [ ! -e "$NODES/$node/off" ] || { echo "no route to $node" >&2; exit 255; }
+export DATA_DIR="$NODES/$node/data" # so that each verb is one call
 echo "$2-$node" >> "$NODES/calls"
 fault=$NODES/fault.$2-$node-$(grep -cx "$2-$node" "$NODES/calls")
 [ -e "$fault" ] || exec /bin/sh "$@"

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.acceptance.cluster import ROOT
 from tests.acceptance.etcd_cluster import CURRENT, YES, needs_etcd, needs_etcdutl
 from tests.acceptance.etcd_control_plane import ControlPlane
 from tests.acceptance.etcd_managers import COMMANDS, ManagedCluster
@@ -68,48 +65,3 @@ def test_an_interrupted_rebuild_of_another_machine_is_finished_by_what_is_printe
         assert (tmp_path / "cp2/data/member").exists()
         plane.follow(resume)
         assert len([*tmp_path.glob("cp2/data/retired-*")]) == 1
-
-
-_MANIFEST = """\
-spec:
-  containers:
-  - command:
-    - etcd
-    - --data-dir=/var/lib/etcd
-    name: etcd
-    volumeMounts:
-    - mountPath: {mount}
-      name: etcd-data
-    - mountPath: /etc/kubernetes/pki/etcd
-      name: etcd-certs
-  volumes:
-  - hostPath:
-      path: /etc/kubernetes/pki/etcd
-    name: etcd-certs
-  - name: etcd-data
-    hostPath:
-      path: "{host}"
-"""
-
-
-def kubeadm(folder: Path, verb: str) -> int:
-    (folder / "crictl").write_text("#!/bin/sh\n", "utf-8")
-    (folder / "crictl").chmod(0o755)
-    env = {"PATH": f"{folder}:{os.environ['PATH']}", "MANIFEST": f"{folder}/etcd.yaml", "ASIDE": f"{folder}/stopped"}
-    return subprocess.run(["sh", ROOT / "examples/etcd/kubeadm.sh", verb], env=env, check=False, timeout=60).returncode
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("mount", "data"), [("/var/lib/etcd", "restored"), ("/var/lib/", "restored/etcd")])
-def test_kubeadm_wipes_the_directory_that_the_manifest_mounts(tmp_path: Path, mount: str, data: str):
-    (tmp_path / data / "member").mkdir(parents=True)
-    (tmp_path / "etcd.yaml").write_text(_MANIFEST.format(mount=mount, host=tmp_path / "restored"), "utf-8")
-    assert [kubeadm(tmp_path, verb) for verb in ("stop", "wipe", "wipe")] == [0, 0, 0]
-    assert [path.name[:8] for path in (tmp_path / data).iterdir()] == ["retired-"]
-
-
-@pytest.mark.slow
-def test_kubeadm_stops_no_member_whose_directory_is_unknown(tmp_path: Path):
-    (tmp_path / "etcd.yaml").write_text(_MANIFEST.format(mount="/other", host=tmp_path), "utf-8")
-    assert kubeadm(tmp_path, "stop") == 1
-    assert (tmp_path / "etcd.yaml").exists()

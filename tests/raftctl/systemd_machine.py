@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import os
 import subprocess
+from functools import partial
 from pathlib import Path
 
 from raftctl.runbook.etcd.machine_report import MachineReport
+from raftctl.runbook.etcd.script_files import answer_to
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT
 from tests.raftctl import fake_ssh
 
 URL = "https://127.0.0.1:2380"
+SCRIPT = DATA_SCRIPT.with_name("systemd.sh")
 _SYSTEMCTL = r"""cd "$DROP_INS"
 text() { cat etcd.service etcd.service.d/*.conf 2> /dev/null; }
 values() { sed -e ':more' -e '/^#/d; /\\$/ { N; s/\\\n/ /; b more; }' ../loaded | sed -n "s/^$1=//p"; }
@@ -33,18 +36,26 @@ esac
 """
 
 
+def run_script(command: list, environment: dict, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    """Run a shipped script, and repeat it with raftctl's answer if it asks for one."""
+    run = partial(subprocess.run, command, env=environment, capture_output=True, text=True, check=False)
+    done = run(input=stdin)
+    answer = answer_to(done.stdout, 1)
+    return done if answer is None else run(input=answer.decode() + stdin)
+
+
 class SystemdMachine:
     """The stopped member cp1, whose data belongs into `@/data`. In the text of a file, `@` stands for the folder."""
 
     def __init__(self, folder: Path, files: dict[str, str]) -> None:
         self.folder = folder
         self._names = [*files, "etc/etcd.service.d/raftctl-join.conf"]
-        self._environment = {"PATH": f"{folder}/bin:{os.environ['PATH']}", "DROP_INS": f"{folder}/etc"}
+        self.environment = {"PATH": f"{folder}/bin:{os.environ['PATH']}", "DROP_INS": f"{folder}/etc"}
         (folder / "bin").mkdir(parents=True)
         fake_ssh.program(folder / "bin", "systemctl", _SYSTEMCTL)
         for name, text in {"pid": "0", "data/member/snap/db": "", "data/member/wal/0.wal": "", **files}.items():
             self.write(name, text)
-        subprocess.run(["systemctl", "daemon-reload"], env=self._environment, check=True)
+        subprocess.run(["systemctl", "daemon-reload"], env=self.environment, check=True)
 
     def write(self, name: str, text: str) -> None:
         (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -56,10 +67,8 @@ class SystemdMachine:
 
     def attempt(self, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         names = {"RAFTCTL_MEMBER_NAME": "cp1", "RAFTCTL_MEMBER_URL": URL}
-        command = ["sh", DATA_SCRIPT.with_name("systemd.sh"), *words]
-        return subprocess.run(
-            command, env=self._environment | names | variables, capture_output=True, text=True, check=False
-        )
+        command = ["sh", SCRIPT, *words]
+        return run_script(command, self.environment | names | variables)
 
     def run(self, *words: str, **variables: str) -> str:
         done = self.attempt(*words, **variables)

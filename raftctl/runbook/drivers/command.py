@@ -59,6 +59,14 @@ _TAIL_LINES: Final = 5
 _POLL_EVERY_S: Final = 0.1
 
 
+class ExitStatusError(CtlError):
+    """A command has ended with a status other than 0. `output` is all that it has printed."""
+
+    def __init__(self, where: str, status: int, output: str) -> None:
+        super().__init__("command_failed", f"{where} failed with exit status {status}{last_lines(output)}")
+        self.output = output
+
+
 def words_of(template: str, values: Mapping[str, object], where: str) -> list[str]:
     """Return the argument list of a template.
 
@@ -175,7 +183,7 @@ def run_words(
     if not has_ended_in_time:
         raise CtlError("command_failed", f"{where} was killed after {human_seconds(limit_s)}{last_lines(output)}")
     if process.returncode != 0:
-        raise CtlError("command_failed", f"{where} failed with exit status {process.returncode}{last_lines(output)}")
+        raise ExitStatusError(where, process.returncode, output)
     return output
 
 

@@ -26,7 +26,7 @@ from typing import IO, Final, NamedTuple
 
 from raftctl.advice import Advice, OtherCommand
 from raftctl.errors import CtlError, os_errors_as
-from raftctl.runbook.drivers.command import TIME_LIMIT_S, environment_for, kill, last_lines
+from raftctl.runbook.drivers.command import TIME_LIMIT_S, ExitStatusError, environment_for, kill
 from raftctl.runbook.drivers.interface import Poll
 from raftctl.text import human_seconds, printable
 
@@ -101,7 +101,7 @@ def run_on(
         hint = "when the machine is reachable, repeat the command"
         raise CtlError("connection_lost", f"{where}: the connection was lost, so the outcome is unknown", hint=hint)
     if check and ssh_result.status != 0:
-        raise CtlError("command_failed", f"{where} failed with exit status {ssh_result.status}{last_lines(stdout + stderr)}")
+        raise ExitStatusError(where, ssh_result.status, stdout + stderr)
     return Result(ssh_result.status, stdout, stderr)
 
 

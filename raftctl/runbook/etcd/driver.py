@@ -24,12 +24,15 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import re
 import shlex
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
+
+import msgspec
 
 from raftctl.advice import Advice
 from raftctl.client.etcd.messages import Location, Member, Status
@@ -44,6 +47,7 @@ from raftctl.runbook.etcd.local_driver import LocalMember
 from raftctl.runbook.etcd.machine import CONNECT_S, DRIVERS_WORK, DrivenState, Machine
 from raftctl.runbook.etcd.machine_report import MachineReport, Needs
 from raftctl.runbook.etcd.patience import while_progressing
+from raftctl.runbook.etcd.static_pod import USUAL_DIRECTORIES, StaticPod, directories_of
 from raftctl.runbook.framework import AWAITS_OPERATOR, Run
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.steps.catch_up import Limit
@@ -132,18 +136,29 @@ class MemberDriver:
         Raises:
             CtlError: `needs_operator` if no report arrives in time; `refused` as for `check_report`.
         """
-        machine = self.machine
-        run = self._run
-        if not machine.has_typed_commands or self._report is not None:
+        pod = self.machine.pod
+        if pod is None or not self.machine.has_typed_commands or self._report is not None:
             return
-        path = runs_path() / f"{run.run_id}.{machine.node}.check"
-        path.unlink(missing_ok=True)
-        run.output.say(printable(f"please check {machine} with these commands, which change nothing"))
-        self._print_command("check", {}, f" > {for_shell(str(path))}")
-        output = self._wait_for_check_output(path)
-        path.unlink()
-        self._report = MachineReport(output, machine.node)
+        examined = pod.reported or USUAL_DIRECTORIES
+        if self._ask_for_check(pod) != examined and not self._needs.keeps_data:
+            self._ask_for_check(pod)  # the first report is about the space and the rights of other directories
         self.check_report()
+
+    def _ask_for_check(self, pod: StaticPod) -> tuple[str, str | None]:
+        """Have a person run `check`. Return the directories in the manifest, and record them for all later commands."""
+        run, node = self._run, self.machine.node
+        path = runs_path() / f"{run.run_id}.{node}.check"
+        path.unlink(missing_ok=True)
+        run.output.say(printable(f"please check {self.machine} with these commands, which change nothing"))
+        self._print_command("check", {}, f" > {for_shell(str(path))}")
+        self._report = MachineReport(self._wait_for_check_output(path), node)
+        path.unlink()
+        assert self._report.manifest is not None
+        directories = directories_of(self._report.manifest)
+        self._state.pods[node] = msgspec.structs.replace(pod, reported=directories)
+        self.machine = msgspec.structs.replace(self.machine, pod=self._state.pods[node])
+        run.save()
+        return directories
 
     def _wait_for_check_output(self, path: Path) -> str:
         """Return the output of a typed `check`, once the file has the manifest's line and ends with a whole line."""
@@ -151,7 +166,7 @@ class MemberDriver:
         while again():
             with contextlib.suppress(FileNotFoundError):
                 output = path.read_text("utf-8", "replace")
-                if "raftctl: manifest=" in output and output.endswith("\n"):
+                if re.search("^raftctl: manifest=", output, re.MULTILINE) and output.endswith("\n"):
                     return output
         raise CtlError(AWAITS_OPERATOR, f"node {self.machine.node} is not checked yet", hint=TYPE_THEM)
 
@@ -181,6 +196,8 @@ class MemberDriver:
                 data, so that a start is not safe. The other drivers need no watch, because they identify the
                 member before they act.
         """
+        if self.machine.pod is not None and self.machine.pod.reported is None:
+            self.try_typed()
         run = self._run
         machine = self.machine
         run.guard()
@@ -466,7 +483,7 @@ class MemberDriver:
         may_lack_scripts = verb in {"check", "stop"} and self._report is None  # a report shows that they have run
         if pod is not None and may_lack_scripts:
             say(printable(f"  $ {pod.copy_command}"))
-        words = self.machine.words(self._run.session, verb, values, self._report)
+        words = self.machine.words(self._run.session, verb, values)
         command = pod.over_ssh(words) if pod else shlex.join(words)
         say(printable(f"  $ {command}{redirection}"))
 

@@ -25,6 +25,7 @@ from raft_engine.common.net.lookups import addresses_of
 from raftctl.advice import Advice
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import without_secrets
+from raftctl.config.etcd_config_file import EtcdConfigFile
 from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
 from raftctl.config.reading import read_bytes
@@ -168,7 +169,8 @@ def _with_config_file(process: MemberProcess) -> MemberProcess:
     """Return the process, which has no `file_options` yet, with those of its --config-file if it names one.
 
     Raises:
-        CtlError: `refused` if the file cannot be read, or if the member would start as a cluster of its own.
+        CtlError: `refused` if the file cannot be read, or if the member would start as a cluster of its own; `usage` if
+            the file is not YAML.
     """
     path = process.path("config-file")
     if path is None:
@@ -178,19 +180,12 @@ def _with_config_file(process: MemberProcess) -> MemberProcess:
 
 def _options_in_file(path: Path) -> dict[str, str]:
     """Return the name and the directories that a --config-file sets. The errors are those of `_with_config_file`."""
-    import yaml  # noqa: PLC0415 (slow to load, and few commands need it)
-
-    try:
-        with os_errors_as("refused", f"{path} cannot be read", hint=_INSTEAD):
-            options = yaml.safe_load(read_bytes(path))
-    except (yaml.YAMLError, RecursionError):
-        options = None
-    if not isinstance(options, dict):
-        raise CtlError("refused", printable(f"{path} is not a configuration of etcd"), hint="correct that file")
-    if options.get("force-new-cluster"):
+    with os_errors_as("refused", f"{path} cannot be read", hint=_INSTEAD):
+        config = EtcdConfigFile(read_bytes(path), printable(str(path)))
+    if config.forces_new_cluster:
         message = f"{path} has force-new-cluster, so the member would start as a cluster of its own"
         raise CtlError("refused", printable(message), hint="remove that option")
-    return {name: str(options[name]) for name in ("name", "data-dir", "wal-dir") if options.get(name)}
+    return {name: value for name, value in config.options.items() if name in {"name", "data-dir", "wal-dir"}}
 
 
 def _with_new_command_line(name: str, running: MemberProcess, start: str) -> MemberProcess:

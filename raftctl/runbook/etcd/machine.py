@@ -37,6 +37,7 @@ from raftctl.runbook.drivers.interface import Poll
 from raftctl.runbook.drivers.remote import run_on
 from raftctl.runbook.etcd.local_driver import MemberProcess, process_of
 from raftctl.runbook.etcd.machine_report import MachineReport, Needs
+from raftctl.runbook.etcd.script_files import run_answering
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, StaticPod, manifest_of, manifest_variables, static_pod
 from raftctl.runbook.framework import Run
 from raftctl.runbook.state import State
@@ -150,20 +151,17 @@ class Machine(msgspec.Struct, frozen=True):
         """
         return any(accepts_connections(url, CONNECT_S) for url in (self.location.peer_url, self.location.client_url))
 
-    def words(
-        self, session: Session, verb: str, values: Mapping[str, str], report: MachineReport | None = None
-    ) -> list[str]:
+    def words(self, session: Session, verb: str, values: Mapping[str, str]) -> list[str]:
         """Return the command of a verb. The drivers `local` and `manual` have commands only for `check`,
         `load` and `restore`.
 
         Args:
             values: The placeholders that the run knows. They include `member_id` only for a member that joins
                 under a new id, and therefore has no data yet.
-            report: The latest report of the machine, if any.
         """
         argument = _argument_of(verb, values)
         if self.pod is not None:
-            return self._words_for_pod(self.pod, verb, argument, report)
+            return self._words_for_pod(self.pod, verb, argument)
         if self.driver == "ssh":
             return self._words_for_ssh(session, verb, argument, has_data="member_id" not in values)
         if self.driver == "command":
@@ -183,14 +181,10 @@ class Machine(msgspec.Struct, frozen=True):
         placeholders = {**defaults, **values}
         return verb_words(session.settings.node(self.node), self.node, verb, placeholders)
 
-    def _words_for_pod(self, pod: StaticPod, verb: str, argument: str, report: MachineReport | None) -> list[str]:
+    def _words_for_pod(self, pod: StaticPod, verb: str, argument: str) -> list[str]:
         if verb == "stop":
             argument = "--quiet"
-        if not self.has_typed_commands:
-            return pod.words(verb, argument)
-        # raftctl cannot read a manifest on another machine, so the directories come from the reported one.
-        reported = report.manifest if report is not None else None
-        return pod.words(verb, argument, reported, self._member_variables())
+        return pod.words(verb, argument, self._member_variables() if self.has_typed_commands else ())
 
     def _words_for_ssh(self, session: Session, verb: str, argument: str, *, has_data: bool) -> list[str]:
         """Return a command that needs no installed scripts: `ssh.sh` gets the other scripts as arguments.
@@ -222,15 +216,20 @@ class Machine(msgspec.Struct, frozen=True):
     ) -> str:
         """Run the `words` of a verb, and return their output. The errors are those of `run_words` and `run_on`."""
         what = f"{verb} of node {self.node}"
-        if self.driver == "command":
-            return run_users_command(session, words, what, limit_s, poll, show, stdin)
-        if self.driver != "ssh":
-            return run_words(words, what, limit_s, poll, show, stdin)
-        show(printable(f"{self.host}# {verb} {self.location.name}"))
-        output = run_on(self.host, words, what, stdin=stdin or b"", limit_s=limit_s, poll=poll).stdout
-        for line in output.splitlines():
-            show(printable(line))
-        return output
+
+        def run_with(source: Path | None) -> str:
+            if self.driver == "command":
+                return run_users_command(session, words, what, limit_s, poll, show, source)
+            if self.driver != "ssh":
+                return run_words(words, what, limit_s, poll, show, source)
+            output = run_on(self.host, words, what, stdin=source or b"", limit_s=limit_s, poll=poll).stdout
+            for line in output.splitlines():
+                show(printable(line))
+            return output
+
+        if self.driver == "ssh":
+            show(printable(f"{self.host}# {verb} {self.location.name}"))
+        return run_answering(run_with, stdin, self.node)
 
     def changed_files(self, report: MachineReport | CtlError | None) -> list[str]:
         """Return the files that a rebuild edits on the machine, as far as its driver tells."""
@@ -240,8 +239,7 @@ class Machine(msgspec.Struct, frozen=True):
 
     def judge(self, report: MachineReport, needs: Needs) -> None:
         """Check a report of this machine; see `MachineReport.check`."""
-        script_finds_directories = self.pod is None  # for a pod, raftctl takes them from the manifest
-        report.check(self.location.name, needs, finds_directories=script_finds_directories, peer_url=self.location.peer_url)
+        report.check(self.location.name, needs, peer_url=self.location.peer_url)
 
 
 def _argument_of(verb: str, values: Mapping[str, str]) -> str:

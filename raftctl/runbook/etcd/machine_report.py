@@ -92,12 +92,10 @@ class MachineReport:
         self.name = options.get("name") or self._values.get("name")
         self._peer_urls = options.get("initial-advertise-peer-urls") or self._values.get("urls", "")
 
-    def check(self, name: str, needs: Needs, *, finds_directories: bool, peer_url: str | None = None) -> None:
+    def check(self, name: str, needs: Needs, *, peer_url: str | None = None) -> None:
         """Check that the machine of the member `name` can do what a run needs.
 
         Args:
-            finds_directories: Whether the driver's script looks up the member's directories itself. For a static
-                pod, the directories that it reports must then be those of the manifest.
             peer_url: The member's peer URL. A machine that reports another name is accepted if it has this URL,
                 unless the run rebuilds the member, because a join needs the right name.
 
@@ -110,8 +108,7 @@ class MachineReport:
         self._check_space(name, disk="log", key="wal-free-kib", needed_bytes=min(needs.written_bytes, 2 * LOG_BYTES))
         if self.manifest is not None:
             _check_manifest(self.manifest, name, needs)
-            if finds_directories:
-                self._check_directories(self.manifest)
+            self._check_directories(self.manifest)
 
     def _check_identity(self, name: str, peer_url: str | None, needs: Needs) -> None:
         """Refuse the run if the report comes from the machine of another member."""
@@ -148,7 +145,7 @@ class MachineReport:
             raise CtlError("refused", f"the {disk} disk of {name} has {sizes}", hint="free some space on that disk")
 
     def _check_directories(self, manifest: Manifest) -> None:
-        """Refuse the run if the script has found other directories than those of the manifest."""
+        """Refuse the run if the script does not know the directories of the manifest, and the operator has named none."""
         for option in ("data-dir", "wal-dir"):
             reported = self._values.get(option)
             in_manifest = manifest.on_host(option) or manifest.options.get(option, "")

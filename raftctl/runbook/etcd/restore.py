@@ -302,7 +302,7 @@ class EtcdRestore(Runbook):
         driven_and_running = [node for node in driven if node in running]
         by_hand = [node for node in running if node not in driven]
 
-        for node in by_hand:
+        for node in self._nodes:
             self._driver(run, node).try_typed()
         self._stop_driven(run, driven_and_down)
         self._stop_by_hand(run, by_hand)

@@ -8,10 +8,6 @@ variables. An option may be quoted, and its name and value may be one word or tw
 changes the manifest. raftctl then sets `--initial-cluster` and `--initial-cluster-state`, keeps the
 comments, and reads the result back. Without that manifest on its standard input, `kubeadm.sh start`
 refuses a member that has no data.
-
-If raftctl does not pass the data directories to the script, `kubeadm.sh` looks them up itself, but it
-understands only the layout that kubeadm writes. If the script and raftctl find different directories,
-raftctl refuses to wipe or load.
 """
 
 from __future__ import annotations
@@ -33,29 +29,34 @@ from raftctl.session import Session
 
 KUBEADM_SCRIPT: Final = Path(__file__).with_name("scripts") / "kubeadm.sh"
 DATA_SCRIPT: Final = KUBEADM_SCRIPT.with_name("etcd-data.sh")
+USUAL_DIRECTORIES: Final = ("/var/lib/etcd", None)
+"""The directories that kubeadm chooses. The first `check` of another machine examines these."""
 
 
 class StaticPod(msgspec.Struct, frozen=True):
-    """The pod of one member. `data_dir` is None if the member runs on another machine, which `host` names."""
+    """The pod of one member. `data_dir` is None if the member runs on another machine, which `host` names.
+
+    `reported` has the data directory and the log directory of such a member, once its machine has sent the manifest.
+    """
 
     manifest: str
     host: str
     data_dir: str | None = None
     wal_dir: str | None = None
+    reported: tuple[str, str | None] | None = None
 
-    def words(self, verb: str, argument: str = "", reported: Manifest | None = None, names: Sequence[str] = ()) -> list[str]:
+    def words(self, verb: str, argument: str = "", names: Sequence[str] = ()) -> list[str]:
         """Return the command to run on the member's machine.
 
         Args:
-            reported: The manifest that a remote machine has sent.
             names: The variables that name the member to a remote machine.
         """
-        data, wal = directories_of(reported) if reported else (self.data_dir, self.wal_dir)
+        data, wal = self.reported or (self.data_dir, self.wal_dir)
+        if data is None and verb == "check":
+            data, wal = USUAL_DIRECTORIES
         variables = [*names, *manifest_variables(Path(self.manifest))]
         if data:
-            variables.append(f"DATA_DIR={data}")
-        if wal:
-            variables.append(f"WAL_DIR={wal}")
+            variables += [f"DATA_DIR={data}", f"WAL_DIR={wal or ''}"]
         is_remote = self.data_dir is None  # there the script lies in the home directory (see `copy_command`)
         script = KUBEADM_SCRIPT.name if is_remote else str(KUBEADM_SCRIPT)
         command = ["sh", script, verb]

@@ -22,7 +22,7 @@ class Layout:
     files: Callable[[Options], dict[str, str]]
     """Returns the text of each file."""
     edited: tuple[str, ...]
-    """The files that a rebuild changes. Without any, a rebuild is refused."""
+    """The files that a rebuild changes."""
     log: str = LOG_IN_DATA
 
     def install(self, host: Host, options: Options) -> None:
@@ -119,6 +119,6 @@ LAYOUTS: Final = {
     "environment": Layout(_environment, (UNIT, f"{UNIT}.d/raftctl-join.conf")),
     "files": Layout(_files, ("/etc/etcd.env", "/etc/etcd/member.env")),
     "yaml": Layout(_yaml, ("/etc/etcd/etcd.yaml",), OWN_LOG),
-    "json": Layout(_json, ()),
+    "json": Layout(_json, ("/etc/etcd/etcd.json",)),
     "debian": Layout(_debian, (_DEBIAN_FILE,)),
 }

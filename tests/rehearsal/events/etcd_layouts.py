@@ -25,16 +25,12 @@ def operate(name: str, cluster: EtcdCluster) -> str:
         require(not (changed := _changed(cluster, before)), f"the {job.__name__} changed {changed}")
     cluster.services = cluster.read_services()
     (rejoin,) = documented("Rebuild a member")
-    if layout.edited:
-        plan = cluster.operator.type(f"{rejoin} --dry-run")
-        require(all(file in plan for file in layout.edited), f"the plan does not name {layout.edited}:\n{plan}")
-        rebuild(cluster, cluster.status(NODE)["member_id"])
-    else:
-        refusal = cluster.operator.type(f"{rejoin} 2>&1", code=5)
-        require("--driver manual" in refusal, f"the refusal offers no other way:\n{refusal}")
+    plan = cluster.operator.type(f"{rejoin} --dry-run")
+    require(all(file in plan for file in layout.edited), f"the plan does not name {layout.edited}:\n{plan}")
+    rebuild(cluster, cluster.status(NODE)["member_id"])
     changed = _changed(cluster, before)
     require(changed == {(NODE, file) for file in layout.edited}, f"the rebuild changed {changed}")
-    return f"restarted, restored, {'rebuilt' if layout.edited else 'refused to rebuild'}"
+    return "restarted, restored, rebuilt"
 
 
 def reboot_while_empty(cluster: EtcdCluster) -> str:

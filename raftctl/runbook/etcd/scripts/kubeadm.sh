@@ -8,8 +8,7 @@
 # This script edits no manifest. `check` and `stop` send the manifest to raftctl in a line of their
 # output, and `start` of an empty member reads the edited one from standard input, after a line with
 # its SHA-256.
-# DATA_DIR and WAL_DIR name the directories on this machine. Without them the script looks them up,
-# and raftctl refuses to go on unless it reads the same from the manifest.
+# DATA_DIR and WAL_DIR name the directories on this machine. Without them, the script asks raftctl.
 set -eu
 MANIFEST=${MANIFEST:-/etc/kubernetes/manifests/etcd.yaml}
 ASIDE=${ASIDE:-/etc/kubernetes/etcd.yaml.stopped}
@@ -20,29 +19,29 @@ fail() {
   exit 1
 }
 
-# Prints the directory of this machine that the pod mounts for an option; "?" if there is none.
-mounted() {
-  awk -v option="$1" '
-    { gsub(/["\047\r]/, ""); sub(/(^| +)#.*/, "") }
-    tolower($0) ~ "(-|etcd_)" substr(option, 1, length(option) - 4) "[-_]dir" { is_set = 1 }
-    $0 ~ "^ *- +--" option "=" { data = $0; sub(/^[^=]*=/, "", data) }
-    /^ *- / { item++; sub(/- /, "") }
-    { value = $0; sub(/^[^:]*: */, "", value) }
-    $1 == "name:" && !(item in name) { name[item] = value }
-    $1 == "mountPath:" { sub(/\/$/, "", value); mount[item] = value }
-    $1 == "subPath:" { below[item] = "/" value }
-    $1 == "hostPath:" { is_host[item] = 1 }
-    $1 == "path:" && (item in is_host) { host[item] = value }
-    END {
-      for (i in mount)
-        if (data != "" && index(data "/", mount[i] "/") == 1 && (!best || length(mount[i]) > length(mount[best]))) best = i
-      for (i in host)
-        if (best && name[i] == name[best]) found = host[i] below[best] substr(data, length(mount[best]) + 1)
-      print (found != "" ? found : is_set || option == "data-dir" ? "?" : "")
-    }' "$pod"
+# Sets answer to what raftctl has read in a file, or else sends it the file and fails: ask_raftctl KIND FILE
+# raftctl then repeats the command, with the answer in the first line of its input (raftctl/runbook/etcd/script_files.py).
+ask_raftctl() {
+  sum=$(sha256sum < "$2")
+  # shellcheck disable=SC2016 # the inner shell expands it
+  if [ -t 0 ] || ! answer=$(timeout 20 sh -c 'read -r sum rest && [ "$sum  -" = "$1" ] && echo "$rest"' - "$sum"); then
+    printf 'raftctl: read-%s=%s\n' "$1" "$(base64 < "$2" | tr -d '\n')"
+    fail "raftctl must read $2 first, unless DATA_DIR and WAL_DIR are set"
+  fi
+}
+
+# Sets data and wal to directories of this machine. "?" means that the pod mounts no hostPath for one.
+find_directories() {
+  data=${DATA_DIR:-} wal=${WAL_DIR:-}
+  if [ -z "$data" ] || { [ -z "${WAL_DIR+set}" ] && grep -qi wal.dir "$pod"; }; then
+    ask_raftctl manifest "$pod"
+    data=${data:-$(echo "$answer" | base64 -d | sed -n 's/^data-dir=//p')}
+    wal=${wal:-$(echo "$answer" | base64 -d | sed -n 's/^wal-dir=//p')}
+  fi
 }
 
 need_directories() {
+  find_directories
   [ "$data" != "?" ] || fail "the hostPath of --data-dir was not found in $pod: set DATA_DIR"
   [ "$wal" != "?" ] || fail "the hostPath of --wal-dir was not found in $pod: set WAL_DIR"
 }
@@ -96,7 +95,7 @@ was_started_without_joining() {
 # Prints what raftctl reads. The manifest comes last, so that it marks the end.
 report() {
   [ -n "${DATA_DIR:-}" ] || echo "raftctl: data-dir=$data"
-  [ -n "${WAL_DIR:-}" ] || echo "raftctl: wal-dir=$wal"
+  [ -n "${WAL_DIR+set}" ] || echo "raftctl: wal-dir=$wal"
   echo "raftctl: manifest=$(base64 < "$pod" | tr -d '\n')"
 }
 
@@ -112,7 +111,7 @@ retire() {
 }
 
 case ${1:-} in
-check | stop | data-dir | load | restore | wipe | start) ;;
+check | stop | load | restore | wipe | start) ;;
 *)
   echo "usage: $0 check | stop | wipe [RETIRED] | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
   exit 2
@@ -125,12 +124,11 @@ if [ -n "${RAFTCTL_MEMBER_NAME:-}" ]; then
   name=$(sed -nE "s/^[^#]*--name=([^]\"',[:space:]]+).*/\1/p" "$pod" | head -n 1)
   sh "$exchange" identify "$name" < "$pod" > /dev/null
 fi
-data=${DATA_DIR:-$(mounted data-dir)}
-wal=${WAL_DIR:-$(mounted wal-dir)}
 
 case $1 in
 check)
   need_tools
+  find_directories
   need_no_copy
   echo "raftctl: changes=$MANIFEST"
   if [ ! -e "$exchange" ]; then
@@ -156,10 +154,6 @@ stop)
   # etcd holds this lock until it has ended.
   [ ! -e "$data/member/snap/db" ] || flock "$data/member/snap/db" true
   [ "${2:-}" = --quiet ] || report
-  ;;
-data-dir)
-  need_directories
-  echo "$data"
   ;;
 load | restore)
   # etcd-data.sh looks at the lock itself: a repeated load must pass.

@@ -5,7 +5,8 @@
 # docs/etcd-reference.md shows. With RAFTCTL_MEMBER_NAME, every verb refuses on the machine of another member.
 #
 # etcd's options are read as systemd and etcd read them: from ExecStart, Environment, each EnvironmentFile, or a
-# --config-file. Only a rebuild edits a file. It sets initial-cluster-state and initial-cluster where they are written.
+# --config-file, which raftctl reads for this script. Only a rebuild edits a file. It sets initial-cluster-state and
+# initial-cluster where they are written.
 #
 #   UNIT               the unit; etcd by default
 #   DATA_DIR, WAL_DIR  the directories on this machine, if the options do not show them
@@ -20,6 +21,7 @@ exchange=$(dirname "$0")/etcd-data.sh
 in_settings=${OPTIONS_FILE:+ in $OPTIONS_FILE}
 newline='
 '
+settings='' joining=''
 
 fail() {
   echo "$1" >&2
@@ -69,6 +71,7 @@ parse() {
       while ((getline line < file) > 0) {
         first = ++number
         sub(/\r$/, "", line)
+        if (line ~ /\r/) is_unclear = 1 # systemd ends a line there
         if (line !~ /^[ \t]*[A-Za-z_][A-Za-z0-9_]*[ \t]*=/) continue
         name = trimmed(substr(line, 1, index(line, "=") - 1))
         line = substr(line, index(line, "=") + 1)
@@ -165,46 +168,6 @@ parse() {
       }
     }
 
-    function scalar(text,    quote) {
-      sub(/^[>|][-+]? */, "", text)
-      quote = substr(text, 1, 1)
-      if (quote ~ /["\047]/) {
-        text = substr(text, 2)
-        if (!index(text, quote) || substr(text, index(text, quote) + 1, 1) == quote) return "?"
-        text = substr(text, 1, index(text, quote) - 1)
-        return index(text, "\\") ? "?" : text
-      }
-      sub(/(^|[ \t])#.*/, "", text)
-      if (is_flow) sub(/[,}].*/, "", text)
-      text = trimmed(text)
-      return text ~ /^[&*!]/ ? "?" : text ~ /^(null|~)$/ ? "" : text
-    }
-
-    # Reads YAML or JSON. The file is plain if each of its keys begins a line, so that lines can be replaced.
-    function read_config(file,    rows, count, line, status, i, last, name, text, has_keys) {
-      while ((status = (getline line < file)) > 0) {
-        sub(/\r$/, "", line)
-        rows[++count] = line ~ /^[ \t]*#/ ? "" : line
-      }
-      is_plain = status == 0
-      for (name in wanted) options[name] = status < 0 ? "?" : ""
-      for (i = 1; i <= count; i++) {
-        if (!has_keys && rows[i] ~ /^(--- *)?[ \t]*[{]/) is_flow = 1
-        if (is_flow || rows[i] ~ /^(\.\.\.|<<)/ || rows[i] ~ (has_keys ? "^---" : "^[ \t]+[^ \t]")) is_plain = 0
-        if (rows[i] ~ /:/) has_keys = 1
-        for (name in wanted) {
-          if (!match(rows[i], (is_flow ? "(^|[{,])" : "^") "[ \t]*[\"\047]?" name "[\"\047]?[ \t]*:")) continue
-          text = substr(rows[i], RSTART + RLENGTH)
-          match(rows[i], /^ */)
-          deeper = "^" substr(rows[i], 1, RLENGTH) " +[^ ]"
-          for (last = i; !is_flow && rows[last + 1] ~ deeper; last++) text = text " " trimmed(rows[last + 1])
-          if (rows[i] ~ /^ / || text ~ /^[ \t]*&/) is_plain = 0
-          options[name] = scalar(trimmed(text))
-          lines[name] = i " " last
-        }
-      }
-    }
-
     function say(key, value) {
       if (value != "") print key "=" (index(value, "\n") ? "?" : value)
     }
@@ -217,6 +180,8 @@ parse() {
     $1 == "variable" { assign(value) }
     $1 == "variables" { count = split_words(value, pairs); for (i = 1; i <= count; i++) assign(pairs[i]) }
     $1 == "file" { read_variables(value) }
+    $1 == "config" { known_config = value }
+    $1 == "setting" { at = index(value, "="); settings[substr(value, 1, at - 1)] = substr(value, at + 1) }
 
     END {
       split("name data-dir wal-dir config-file initial-advertise-peer-urls advertise-client-urls initial-cluster " \
@@ -233,11 +198,13 @@ parse() {
       read_command(command)
       read_flags()
       if ((config = absolute(options["config-file"])) != "") { # etcd then ignores all flags and variables
-        for (name in wanted) flags[name] = variable[name] = place[name] = lines[name] = ""
-        read_config(config)
+        for (name in wanted) {
+          flags[name] = variable[name] = place[name] = lines[name] = ""
+          options[name] = config == known_config ? settings[name] : "?"
+        }
         options["config-file"] = config
-        say("plain", is_plain ? "yes" : "")
       }
+      if (is_unclear) options["data-dir"] = options["wal-dir"] = "?"
       if (!is_wrapped && options["name"] == "") options["name"] = "default"
       if (!is_wrapped && options["data-dir"] == "") options["data-dir"] = options["name"] == "?" ? "?" : options["name"] ".etcd"
       for (name in wanted) {
@@ -294,7 +261,7 @@ read_unit() {
   folder=${folder#[!/~]}
   [ "$folder" != "~" ] || folder=$(getent passwd "$(property User | grep . || echo root)" | cut -d : -f 6)
   options=$(printf '%s\n' "${is_wrapped:+wrapped}" "folder ${folder:-/}" "command ${command:-etcd \$DAEMON_ARGS}" \
-    "variables $(property Environment)" "$files" | parse)
+    "variables $(property Environment)" "$files" "$settings" | parse)
 }
 
 # Sets process to the directory of the running etcd in /proc, and running to its options. Both may be empty.
@@ -307,13 +274,36 @@ read_process() {
     if is_etcd "$(tr '\0' '\n' 2> /dev/null < "/proc/$pid/cmdline" | head -n 1)"; then
       process=/proc/$pid
       running=$({
-        echo "folder $(readlink "$process/cwd")"
+        printf '%s\n' "$settings" "folder $(readlink "$process/cwd")"
         tr '\0\n' '\n ' < "$process/environ" | sed -n 's/^ETCD_/variable &/p'
         tr '\0\n' '\n ' < "$process/cmdline" | sed '1d; s/^/argument /'
       } 2> /dev/null | parse)
       return
     fi
   done
+}
+
+# Sets answer to what raftctl has read in a file, or else sends it the file and fails: ask_raftctl KIND FILE [ARGUMENT]
+# raftctl then repeats the command, with the answer in the first line of its input (raftctl/runbook/etcd/script_files.py).
+ask_raftctl() {
+  sum=$(sha256sum < "$2")
+  # shellcheck disable=SC2016 # the inner shell expands it
+  if [ -t 0 ] || ! answer=$(timeout 20 sh -c 'read -r sum rest && [ "$sum  -" = "$1" ] && echo "$rest"' - "$sum"); then
+    printf 'raftctl: read-%s=%s %s\n' "$1" "$(base64 < "$2" | tr -d '\n')" "${3:-}"
+    fail "raftctl must read $2 first"
+  fi
+}
+
+# Completes options and running from the --config-file, and sets joining to its edited text in base64: read_config MEMBERS
+read_config() {
+  config=$(get config-file)
+  config=${config:-$(get config-file "$running")}
+  [ -f "$config" ] && [ -r "$config" ] || return 0
+  ask_raftctl config "$config" "$1"
+  settings="config $config$newline$(echo "${answer%% *}" | base64 -d | sed 's/^/setting /')"
+  case $answer in *" "*) joining=${answer#* } ;; esac
+  read_unit
+  read_process
 }
 
 # Fails on the machine of another member. Only the process may show the options of a wrapper. Such a member is
@@ -489,7 +479,7 @@ find_place() {
   option=$1 variable=$(get "$1.variable") file=$(get "$1.file") obstacle='' is_in_unit=''
   if [ -n "$(get config-file)" ]; then
     form=yaml file=$(get config-file)
-    [ -n "$(get plain)" ] || obstacle="$file is not YAML with one key on each line, so raftctl does not edit it"
+    [ -n "$joining" ] || obstacle="raftctl cannot set the option $1 in $file"
   elif [ "$(get "$1.flags" | grep . || echo 1)" != 1 ]; then
     obstacle="$UNIT has --$1 more than once"
   elif [ -n "$file" ] && [ -n "$variable" ]; then
@@ -533,7 +523,7 @@ END
 edited() {
   quoted=\"$(printf '%s\n' "$1" | sed 's/["\\]/\\&/g')\"
   case $form in
-  yaml) replace_lines "$option: $quoted" ;;
+  yaml) echo "$joining" | base64 -d ;;
   variable) replace_lines "$variable=$(printf '%s\n' "$quoted" | sed 's/[$`]/\\&/g')" ;;
   word) is_plain "$1" && replace_word "$file" "$1" ;;
   drop-in) is_plain "$1" && { cat "$file" 2> /dev/null || echo '[Service]'; } && echo "Environment=$variable=$1" ;;
@@ -563,6 +553,7 @@ set_option() {
   mv "$new" "$file"
   sync "$(dirname "$file")"
   echo "set $1 in $file"
+  [ "$form" != yaml ] || return 0 # raftctl has read it back
   [ -z "$is_in_unit" ] || systemctl daemon-reload
   read_unit
   has_value "$1" "$2" || fail "the edit has no effect on $UNIT: set $1 to $2 by hand"
@@ -591,6 +582,7 @@ esac
 [ "$(property LoadState)" != not-found ] || fail "systemd has no unit $UNIT on this machine: set UNIT$in_settings"
 read_unit
 read_process
+if [ "$1" = start ]; then read_config "${2:-}"; else read_config ''; fi
 identify
 find_directories
 

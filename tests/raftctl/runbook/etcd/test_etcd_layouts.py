@@ -9,13 +9,15 @@ import shlex
 import shutil
 import subprocess
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 import yaml
 
 from raftctl.errors import CtlError
 from raftctl.runbook.etcd.machine_report import Needs
-from tests.raftctl.systemd_machine import URL, SystemdMachine
+from raftctl.runbook.etcd.script_files import answer_to
+from tests.raftctl.systemd_machine import SCRIPT, URL, SystemdMachine
 
 pytestmark = pytest.mark.slow
 RESTART, RESTORE, REBUILD = Needs(), Needs(load_bytes=1), Needs(wipes=True)
@@ -63,9 +65,13 @@ EDITED = {
         UNIT: "WorkingDirectory=@\nEnvironment=ETCD_WAL_DIR=/ignored\nExecStart=etcd --name ignored --config-file yaml\n",
         "yaml": """---\n# name: x\nname: 'cp1' # x\ninitial-cluster: "LIST"\ndata-dir: data\nwal-dir:\ninitial-cluster-state: "STATE"\n""",
     },
+    "JSON with a byte order mark": {
+        UNIT: "Environment=ETCD_CONFIG_FILE=@/json\nExecStart=etcd\n",
+        "json": '\ufeff{"data-dir": "@/data",\n\t"name": "cp1", "initial-cluster": "LIST", "initial-cluster-state": "STATE"}',
+    },
 }
 NOT_EDITED = {
-    "JSON": {UNIT: "Environment=ETCD_CONFIG_FILE=@/json\nExecStart=etcd\n", "json": '{"name": "cp1", "data-dir": "@/data"}'},
+    "an alias": {UNIT: "ExecStart=etcd --config-file @/y\n", "y": f"{CONFIG}initial-cluster: &a x\nother: *a\n"},
     "discovery": {UNIT: "ExecStart=etcd --config-file=@/yaml\n", "yaml": f"{CONFIG}discovery-srv: example.org\n"},
     "a list from parts": {UNIT: f"Environment=A={URL}\n{FLAGS} --initial-cluster cp1=${{A}}\n"},
     "a repeated flag": {UNIT: f"{FLAGS} --initial-cluster-state new --initial-cluster-state new\n"},
@@ -77,7 +83,7 @@ def filled(files, members=OLD, state="new"):
 
 
 def judge(report, needs):
-    report.check("cp1", needs, finds_directories=True)
+    report.check("cp1", needs)
 
 
 def rebuild(machine):
@@ -153,8 +159,29 @@ def test_an_empty_member_cannot_found_a_cluster_after_a_reboot(tmp_path):
 
 
 def test_a_member_whose_state_cannot_be_set_keeps_its_data(tmp_path):
-    assert SystemdMachine(tmp_path, NOT_EDITED["JSON"]).attempt("wipe").returncode == 1
+    assert SystemdMachine(tmp_path, NOT_EDITED["an alias"]).attempt("wipe").returncode == 1
     assert (tmp_path / "data/member").exists()
+
+
+def test_a_wipe_fails_unless_raftctl_has_read_the_present_file(tmp_path):
+    machine = SystemdMachine(tmp_path, {UNIT: "ExecStart=etcd --config-file @/y\n", "y": "name: cp1\ndata-dir: @/old\n"})
+    wipe = partial(subprocess.run, ["sh", SCRIPT, "wipe"], env=machine.environment, capture_output=True, check=False)
+    unanswered = wipe(input=b"")
+    machine.write("y", CONFIG)
+    assert (unanswered.returncode, wipe(input=answer_to(unanswered.stdout.decode(), 1)).returncode) == (1, 1)
+    assert (tmp_path / "data/member").exists()
+    machine.run("wipe")
+    machine.run("wipe")
+    assert not (tmp_path / "data/member").exists()
+    shutil.rmtree(tmp_path / "data")
+    machine.run("wipe")
+
+
+def test_a_wipe_fails_if_a_file_of_variables_has_unclear_lines(tmp_path):
+    machine = SystemdMachine(
+        tmp_path, {UNIT: "EnvironmentFile=@/e\nExecStart=etcd\n", "e": f"{VARIABLES[:14]}A=1\r{VARIABLES[14:]}"}
+    )
+    assert "set DATA_DIR" in machine.attempt("wipe").stderr
 
 
 def test_an_edit_that_was_killed_before_the_reload_is_finished(tmp_path):

@@ -6,7 +6,7 @@ import hashlib
 import json
 import os
 import random
-import subprocess
+from functools import partial
 
 import pytest
 import yaml
@@ -15,6 +15,7 @@ from raftctl.config.manifest import Manifest, read_manifest
 from raftctl.errors import CtlError
 from raftctl.runbook.etcd.machine_report import MachineReport, Needs
 from raftctl.runbook.etcd.static_pod import KUBEADM_SCRIPT, directories_of
+from tests.raftctl.systemd_machine import run_script
 
 MEMBERS = "cp1=https://10.0.0.1:2380,cp2=https://[fd00::2]:2380"
 OPTIONS = {"name": "cp1", "data-dir": "/var/lib/etcd", "listen-peer-urls": "https://10.0.0.1:2380"}
@@ -106,9 +107,7 @@ class Machine:
 
     def run(self, *words, stdin=""):
         env = {"PATH": f"{self.folder}:{os.environ['PATH']}", "MANIFEST": self.manifest, "ASIDE": self.folder / "stopped"}
-        return subprocess.run(
-            ["sh", KUBEADM_SCRIPT, *words], env=env, input=stdin, capture_output=True, text=True, check=False
-        )
+        return run_script(["sh", KUBEADM_SCRIPT, *words], env, stdin)
 
     def report(self, verb):
         done = self.run(verb)
@@ -137,6 +136,19 @@ def test_an_empty_member_starts_only_with_the_whole_manifest_for_joining(machine
         assert (machine.run("start", MEMBERS, stdin=stdin).returncode, machine.manifest.exists()) == (1, False)
     assert machine.run("start", MEMBERS, stdin=whole).returncode == 0
     assert machine.manifest.read_bytes() == joining
+
+
+@pytest.mark.parametrize("write", [lambda data: yaml.safe_dump(data).replace("\n", " \n"), partial(json.dumps, indent="\t")])
+def test_the_directory_that_the_manifest_mounts_is_wiped_in_any_form(machine, write):
+    machine.manifest.write_text(write(pod(machine.folder)), "utf-8-sig")
+    assert [machine.run(verb).returncode for verb in ("stop", "wipe", "wipe")] == [0, 0, 0]
+    assert [path.name[:8] for path in (machine.folder / "etcd").iterdir()] == ["retired-"]
+
+
+@pytest.mark.parametrize("data", [pod(volumeMounts=[]), pod("/srv", "--config-file=/etc/etcd.yaml")])
+def test_no_member_is_stopped_whose_directory_is_unknown(machine, data):
+    machine.manifest.write_text(yaml.safe_dump(data), "utf-8")
+    assert (machine.run("stop").returncode, machine.manifest.exists()) == (1, True)
 
 
 def test_a_wipe_that_is_typed_twice_keeps_what_was_stored_since(machine):
@@ -173,11 +185,11 @@ def test_a_copy_of_the_manifest_is_refused(machine, verb):
 
 
 @pytest.mark.slow
-def test_the_check_finds_a_full_disk_another_machine_and_a_directory_that_the_script_misses(machine):
-    machine.report("check").check("cp1", Needs(wipes=True, load_bytes=1), finds_directories=True)
+def test_the_check_finds_a_full_disk_another_machine_and_a_directory_without_a_host_path(machine):
+    machine.report("check").check("cp1", Needs(wipes=True, load_bytes=1))
     for name, needs, message in (("cp1", Needs(load_bytes=1 << 60), "data disk"), ("cp2", Needs(), "machine of cp1")):
         with pytest.raises(CtlError, match=message):
-            machine.report("check").check(name, needs, finds_directories=True)
-    machine.manifest.write_text(json.dumps(pod(machine.folder)), "utf-8")
+            machine.report("check").check(name, needs)
+    machine.manifest.write_text(json.dumps(pod(volumeMounts=[])), "utf-8")
     with pytest.raises(CtlError, match="cannot find the --data-dir"):
-        machine.report("check").check("cp1", Needs(), finds_directories=True)
+        machine.report("check").check("cp1", Needs())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import shutil
 import subprocess
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -184,6 +185,29 @@ def test_only_a_member_that_joins_gets_its_options_edited(manager, tmp_path):
     assert MEMBERS not in (tmp_path / manager).read_text()
     over_ssh(member(), "start", member_id="b")
     assert MEMBERS in (tmp_path / manager).read_text()
+
+
+@pytest.mark.parametrize("manager", ["systemd"], indirect=True)
+def test_a_member_with_a_config_file_is_loaded_and_rebuilt_over_ssh(manager, tmp_path, monkeypatch):
+    monkeypatch.delenv("DATA_DIR")
+    (config := tmp_path / "config").write_text(f"data-dir: {tmp_path}/etcd\nname: cp1\n", "utf-16")
+    (tmp_path / manager).write_text(f"ETCD_CONFIG_FILE={config}\n")
+    archive = Path(shutil.make_archive(tmp_path / "new", "tar", tmp_path / "etcd", "member"))
+    member().run(None, member().words(SESSION, "load", {"retired": "old"}), "load", 120.0, poll, print, archive)
+    assert len([*tmp_path.glob("etcd/*/snap/db")]) == 2
+    with pytest.raises(CtlError, match="this machine has cp1"):
+        over_ssh(member("cp2"), "wipe")
+    over_ssh(member(), "wipe")
+    over_ssh(member(), "start", member_id="b")
+    assert not (tmp_path / "etcd/member").exists()
+    assert config.read_text("utf-16").endswith(f'initial-cluster-state: "existing"\ninitial-cluster: "{MEMBERS}"\n')
+
+
+def test_a_command_that_drops_its_input_is_told_so():
+    words = ["sh", "-c", "echo raftctl: read-manifest=; exit 1"]
+    with pytest.raises(CtlError) as failed:
+        Machine(1, "local", member().location, None, None).run(None, words, "stop", 120.0, poll, print)
+    assert "ssh -n" in str(failed.value.hint)
 
 
 def test_no_member_joins_with_discovery():
