@@ -233,7 +233,11 @@ _OBSERVE: Final = {
     "history": Entry(
         "observe.history.history", "List elections, membership changes and operators' actions.", Listed.BY_NAME,
         example="--since 7d --kind election",
-        instead=Advice("etcd keeps its history in the logs of its members", "from now on", Command("watch")),
+        etcd=Works(
+            "List the commands of raftctl that have changed the cluster.\n\nIt needs no quorum. Elections and the "
+            "changes of other tools are only in the logs of the members.",
+            "--since 7d", options={"kind": "Kind of event to show; etcd has only the kind action."},
+        ),
     ),
     "support-bundle": _changing(
         "observe.support_bundle.support_bundle", "Collect status, doctor, history, settings and metrics in an archive.",
@@ -254,7 +258,7 @@ _OBSERVE: Final = {
 }
 _OPERATE: Final = {
     "member": Entry(
-        summary="List, add, move, promote, demote or remove members.", etcd=Works("List, add, promote or remove members."),
+        summary="List, add, move, promote, demote or remove members.", etcd=Works("List, add, move, promote or remove members."),
     ),
     "member list": Entry("observe.status.nodes", etcd=Works("List the members with their addresses; with -o wide also their ids.")),
     "member add": _changing(
@@ -269,7 +273,11 @@ _OPERATE: Final = {
     ),
     "member set-address": _changing(
         "operate.member.set_address", example="https://10.0.1.2:9101", needs=Needs.LEADER | Needs.SETTLED,
-        instead="etcdctl member update ID --peer-urls=URL",
+        etcd=Works(
+            "Change the peer URL of a voter.\n\nThen restart the member with that URL in its options.",
+            "cp2=https://10.0.1.2:2380", options={"member": "Name, number or id of the voter, and its new peer URL."},
+            metavars=_MEMBER,
+        ),
     ),
     "member promote": _changing(
         "operate.member.promote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
@@ -352,7 +360,8 @@ _OPERATE: Final = {
     "backup verify": Entry(
         "backups.backup.verify", example="orders-20261218T140007Z-18204.raftbackup",
         etcd=Works(
-            "Check the hash of a snapshot. Needs no cluster.\n\nThe exit code is 0 if it is intact, and 14 if it is damaged.", "/backups/cp.db",
+            "Check the hash of a snapshot, and count its keys.\n\nIt needs no cluster. Exit codes: 0 intact, 14 damaged.",
+            "/backups/cp.db",
             lacks={"record": Unsupported(Advice("to save and record a snapshot", Command("backup save", FILE)), "not_supported")},
         ),
     ),

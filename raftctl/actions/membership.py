@@ -235,10 +235,15 @@ def _rules_of_move(observed: Observation, node: int, address: Address) -> list[F
     is_follower = observed.role(node) == Role.VOTER and not observed.leads(node)
     if not is_follower or not observed.listens_elsewhere(node, address.raft):
         return []
-    measured = f"node {node} does not listen at {address.raft} yet, and {voters_up_without(observed, node)}"
+    return [check_quorum_during_move(observed, node, f"node {node} does not listen at {address.raft} yet")]
+
+
+def check_quorum_during_move(observed: Observation, node: int, why_cut_off: str) -> Finding:
+    """Return the rule that the other voters form a quorum while they cannot reach a voter at its new address."""
+    measured = f"{why_cut_off}, and {voters_up_without(observed, node)}"
     holds = has_quorum_without(observed, node)
     hint = Advice("check the address", "if writes may stop until the node has moved, add --override quorum-without-target")
-    return [finding("quorum-without-target", holds, measured, "a quorum without that node", hint=hint, overridable=True)]
+    return finding("quorum-without-target", holds, measured, "a quorum without that node", hint=hint, overridable=True)
 
 
 def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Action:

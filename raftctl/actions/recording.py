@@ -95,16 +95,21 @@ class _Recorder:
             why_not = self._store(outcome)
         if why_not:
             what = "the result of this command" if self._is_stored else "this command"
-            witness = "the run's journal and the nodes' audit logs have" if changes.run else "the node's audit log has"
-            session.output.warn(f"the cluster has not recorded {what}, so only {witness} it: {why_not}")
+            session.output.warn(f"the cluster has not recorded {what}, so {self._witness()} it: {why_not}")
+
+    def _witness(self) -> str:
+        is_run = bool(self._session.changes.run)
+        if self._session.settings.engine is Engine.ETCD:
+            return "only the run's journal has" if is_run else "the history lacks"
+        return "only the run's journal and the nodes' audit logs have" if is_run else "only the node's audit log has"
 
     def _needs_record(self) -> bool:
         session = self._session
-        return session.has_client and reaches_cluster(session.command) and session.settings.engine is not Engine.ETCD
+        return session.has_client and reaches_cluster(session.command)
 
     def _store(self, outcome: str) -> str:
         """Write the record. Return why the cluster has not taken it, if that is worth a warning."""
-        client = self._session.engine
+        client = self._session.client
         deadline = self._session.deadline
         limit_s = TRANSIENT_S if deadline.is_default else min(TRANSIENT_S, deadline.left_s)
         again = poll(limit_s - 1.0)  # the last attempt needs time too
@@ -114,8 +119,10 @@ class _Recorder:
                 try:
                     return self._try_to_store(outcome, client.last_poll)
                 except CtlError as error:
-                    if error.code == "forbidden":
+                    if error.code == "forbidden" and not client.last_poll.is_etcd:
                         return ""  # the role `write` changes only keys, which no audit log records either
+                    if error.code == "writes_refused":
+                        return error.message
             while True:
                 try:
                     return self._try_to_store(outcome, client.observe())
@@ -132,7 +139,9 @@ class _Recorder:
             raise CtlError("no_leader", "no node leads")
         if not has_working_leader(observed):
             return "no quorum takes writes"
-        client = self._session.engine
+        if observed.went_back_from:  # that is recognised by the revision, which a record would raise
+            return "etcd has lost data"
+        client = self._session.client
         record = self._record(outcome)
         self._key = self._key or (record.key_of_fix if self._session.flags.is_fix else record.key)
         # The list comes first, so that a node which cannot list the records gets none that nobody would delete.
@@ -151,7 +160,7 @@ class _Recorder:
             operator=shortened(operator_and_host()),
             command=shortened(changes.typed),
             began_at=changes.began_at,
-            reason=shortened(changes.reason),
+            reason=shortened(self._session.flags.reason or changes.reason),
             run=shortened(changes.run),
             ended_at="" if outcome == UNFINISHED else utc_text(datetime.now(UTC)),
             outcome=outcome,

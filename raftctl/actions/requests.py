@@ -53,6 +53,11 @@ class SetAddress(Request, frozen=True):
     management: str
 
 
+class SetPeerUrl(Request, frozen=True):
+    id: int
+    peer_url: str
+
+
 class AddEtcdLearner(Request, frozen=True):
     """A new member of etcd, which has no number before it is added."""
 

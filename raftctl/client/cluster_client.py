@@ -338,12 +338,10 @@ class HttpClusterClient:
     # -- the records of commands -------------------------------------------------------------------
 
     def records(self, nodes: Sequence[int]) -> Mapping[int, models.KeyPage | CtlError]:
-        """Return each node's own copy of the records, or its error. No quorum is needed."""
         replies = self._get_each(nodes, f"{_RECORDS}&packed=rows", bytes)
         return {node: one if isinstance(one, CtlError) else or_error(key_page, one) for node, one in replies.items()}
 
     def record_revisions(self) -> list[tuple[bytes, bytes, int]]:
-        """Return the leader's rows of the records, without their values."""
         return key_page(self._call_leader("GET", f"{_RECORDS}&packed=revisions", bytes)).rows
 
     def put_record(self, key: bytes, record: Mapping[str, object]) -> None:

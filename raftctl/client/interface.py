@@ -17,6 +17,7 @@ from raftctl.cluster.models import (
     ActionReply,
     DigestReply,
     Expect,
+    KeyPage,
     NodeSettings,
     NodeStatus,
     Value,
@@ -37,6 +38,9 @@ class ClusterClient(Protocol):
     @property
     def cluster(self) -> str:
         """The name of the cluster that was addressed. It is empty until known, as a command may need no poll."""
+
+    @property
+    def last_poll(self) -> Observation | None: ...
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         """Poll all endpoints and the members that they name, in parallel.
@@ -107,6 +111,16 @@ class ClusterClient(Protocol):
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> WriteReply:
         """Delete a key. `revision` is a condition, as for `kv_put`."""
+
+    def records(self, nodes: Sequence[int]) -> Mapping[int, KeyPage | CtlError]:
+        """Return each node's own copy of the records of commands, or its error. No quorum is needed."""
+
+    def record_revisions(self) -> list[tuple[bytes, bytes, int]]:
+        """Return the leader's rows of the records, without their values."""
+
+    def put_record(self, key: bytes, record: Mapping[str, object]) -> None: ...
+
+    def delete_record(self, key: bytes) -> None: ...
 
     def close(self) -> None: ...
 

@@ -44,10 +44,12 @@ def test_a_change_is_looked_for(behind: tuple[EtcdCluster, list[EtcdProxy]]):
     cluster, proxies = behind
     cluster.wait_for_health()
     target = str(cluster.data("status")["leader"] % 3 + 1)
-    lose(proxies, "MoveLeader", "Compact")
+    lose(proxies, "MoveLeader", "Compact", "MemberUpdate")
     assert f"node {target} leads term" in cluster.done("transfer-leader", "--to", target, "--yes")
     assert "deleted the history" in cluster.done("compact", "--upto", "2", "--yes")
     assert "deleted already" in cluster.done("compact", "--upto", "1", "--yes")
+    for url in (cluster.peers[3].replace("127.0.0.1", "localhost"), cluster.peers[3]):
+        assert url in cluster.done("member", "set-address", f"m3={url}", "--yes")
     assert "no alarm" in cluster.done("alarm", "clear", "--yes")
 
 

@@ -13,7 +13,9 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
+import mmap
 import re
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final, cast
@@ -27,13 +29,14 @@ from raftctl.actions.backups.backup_save import QUORUM_WITHIN_S, Saved, SavePlan
 from raftctl.actions.backups.backup_target import Target
 from raftctl.actions.backups.last_backup import now
 from raftctl.actions.etcd.snapshot import checked, save, source_of, verify
+from raftctl.actions.etcd.snapshot_contents import KeyCount, keys_in
 from raftctl.advice import FILE, Advice, Command, see
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, or_error
 from raftctl.output import streams
 from raftctl.session import Session
-from raftctl.text import human_bytes, printable
+from raftctl.text import counted, human_bytes, printable
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _NAME: Final = r"-(?P<id>[0-9a-f]{1,16})-(?P<time>\d{8}T\d{6}Z)-(?P<revision>\d{1,19})(?P<stale>-stale)?\.db"
@@ -180,7 +183,45 @@ def verify_snapshot(session: Session, stream: BinaryIO, name: str, *, record: bo
             "a snapshot of etcd does not say when it was taken",
             hint=Advice("to save and record one", Command("backup save", FILE)),
         )
-    size, sha256 = verify(stream, name)
-    text = f"{printable(name)}: a snapshot of etcd, {human_bytes(size)}, verified, sha256 {sha256}"
-    data = {"engine": "etcd", "size_bytes": size, "sha256": sha256, "recorded": False}
+    size, sha256, count = _verify_and_count(stream, name)
+    if isinstance(count, str):
+        session.output.warn(f"the keys were not counted: {count}")
+        contents, figures = "", dict.fromkeys(KeyCount._fields)
+    else:
+        contents, figures = f" at revision {count.revision} with {counted(count.keys, 'key')}", count._asdict()
+    text = f"{printable(name)}: a snapshot of etcd{contents}, {human_bytes(size)}, verified, sha256 {sha256}"
+    data = {"engine": "etcd", **figures, "size_bytes": size, "sha256": sha256, "recorded": False}
     session.output.show("backup", data, [text], names=[sha256])
+
+
+def _verify_and_count(stream: BinaryIO, name: str) -> tuple[int, str, KeyCount | str]:
+    """Return a snapshot's size and SHA-256, and its keys or why they are not counted.
+
+    The pages of a database are in no order, so a pipe is copied to a file without a name. That may fail, unlike the check.
+    """
+    if stream.seekable():
+        return *verify(stream, name), _count_keys(stream)
+    copy: BinaryIO | None = None
+    failure = ""
+
+    def write(piece: bytes) -> None:
+        nonlocal copy, failure
+        try:
+            if not failure:
+                copy = copy or stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+                copy.write(piece)
+                copy.flush()
+        except OSError as error:
+            failure = f"a pipe needs a temporary copy, for which TMPDIR can name another directory: {error.strerror}"
+
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:  # closing repeats a failed write
+        result = *verify(stream, name, write), failure or _count_keys(cast("BinaryIO", copy))
+    return result
+
+
+def _count_keys(file: BinaryIO) -> KeyCount | str:
+    try:
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as database:
+            return keys_in(database) or "they cannot be read, so the member's database may have been damaged"
+    except (OSError, ValueError) as error:
+        return str(error)

@@ -1,23 +1,26 @@
-"""Actions on the members of etcd: adding a member, and moving leadership away from a member."""
+"""Actions on the members of etcd: adding a member, changing its peer URL, and moving leadership away from a member."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftctl.actions import requests
 from raftctl.actions.action import Action
+from raftctl.actions.membership import check_quorum_during_move
 from raftctl.actions.triggers import leader_of, transfer_leader
 from raftctl.advice import Advice, Command, N
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.etcd.messages import Member
+from raftctl.client.etcd.naming import node_named
 from raftctl.cluster.observation import Observation
 from raftctl.errors import usage
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import listed, node_list
+from raftctl.text import listed, node_list, printable
 
 _MEMBER: Final = re.compile(r"(?P<name>[^\s=,/]+)=(?P<url>https?://[^\s=,/]+:\d+)/?")
 
@@ -78,6 +81,58 @@ def _rules_to_add(observed: Observation, name: str, url: str) -> Iterator[Findin
 
 def has_peer_url(observed: Observation, url: str) -> bool:
     return url.partition("://")[2] in {address.raft for address in observed.membership.nodes.values()}
+
+
+def set_address(session: Session, observed: Observation, typed: str) -> Action:
+    """Change the peer URL of a voter. `typed` has the form `NAME=PEER-URL`, where a number or an id may replace the name."""
+    client = session.etcd
+    name, url = parse_member(typed)
+    leader_of(session, observed)
+    members = client.listed_members()
+    node = node_named(name, members)
+    check_member(observed, node)
+    member = members.pop(node)
+    has_work = member.peer_urls != (url,)
+
+    def seen(_after: Observation) -> str | None:
+        is_done = any(one.id == member.id and one.peer_urls == (url,) for one in client.listed_members().values())
+        return f"node {node} has the peer URL {url}" if is_done else None
+
+    return Action(
+        name="set_address",
+        what=f"change the peer URL of node {node} of cluster {observed.cluster}",
+        node=observed.leader_id,
+        requested=requests.SetPeerUrl(node, url),
+        tier=Tier.MODERATE,
+        has_work=has_work,
+        cluster=observed.cluster,
+        send=lambda: client.set_peer_url(member.id, url),
+        seen=seen,
+        findings=list(_rules_to_move(observed, node, url, members, has_work=has_work)),
+        steps=[
+            printable(f"{url} replaces {listed(member.peer_urls)}"),
+            "restart the member with the new URL in --initial-advertise-peer-urls, and let it listen there",
+        ],
+    )
+
+
+def _rules_to_move(
+    observed: Observation, node: int, url: str, others: Mapping[int, Member], *, has_work: bool
+) -> Iterator[Finding]:
+    voters = observed.membership.voters
+    yield has_leader(observed)
+
+    hint = Advice("some versions of etcd would promote it", Command("member remove", node), "then add it at the new URL")
+    yield finding("target-voter", node in voters, f"node {node} is a {observed.role(node)}", "a voter", hint=hint)
+
+    address = url.partition("://")[2]
+    users = [one for one, other in others.items() if any(used.partition("://")[2] == address for used in other.peer_urls)]
+    measured = node_list(users, "has this address", "have this address") if users else "the address is free"
+    yield finding("not-a-member", not users, measured, "an unused peer URL")
+
+    # etcd does not say where a member listens. The only voter needs no peer to reach it.
+    if has_work and node in voters and len(voters) > 1:
+        yield check_quorum_during_move(observed, node, f"node {node} may not listen at {url} yet")
 
 
 def drain(session: Session, observed: Observation, node: int) -> Action:

@@ -140,8 +140,8 @@ def has_hash(size: int) -> bool:
     return size % _BLOCK_BYTES != 0
 
 
-def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
-    """Check the hash at the end of a snapshot, and return the snapshot's size and SHA-256.
+def verify(stream: BinaryIO, name: str, copy: Callable[[bytes], object] = len) -> tuple[int, str]:
+    """Check the hash at the end of a snapshot, and return the snapshot's size and SHA-256. `copy` gets each piece.
 
     Raises:
         CtlError: `damaged` if the hash does not match.
@@ -149,7 +149,7 @@ def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
     hint = "use another snapshot (a database that was copied from a data directory has no hash to check)"
     with os_errors_as("damaged", f"{name} cannot be read", hint="use another snapshot"):
         pieces = iter(lambda: stream.read(_PIECE_BYTES), b"")
-        return checked(pieces, lambda _piece: None, name, hint)
+        return checked(pieces, copy, name, hint)
 
 
 def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str, hint: str) -> tuple[int, str]:

@@ -56,7 +56,7 @@ class Reports(Generic[T]):
 
 def read_records(session: Session, nodes: Sequence[int]) -> list[CommandRecord]:
     """Return the records of commands, oldest first. Each node has a copy, so only the failure of all is a warning."""
-    replies = session.engine.records(nodes).values()
+    replies = session.client.records(nodes).values()
     pages = [one for one in replies if not isinstance(one, CtlError)]
     errors = [one for one in replies if isinstance(one, CtlError)]
     if errors and not pages:

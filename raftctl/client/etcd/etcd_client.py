@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raft_engine.common.backup_record import RECORD_KEY
+from raft_engine.common.history_keys import HISTORY_PREFIX
 from raftctl.advice import Advice, see
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG, files_over_quota
 from raftctl.checks.leader_fitness import best_successor
@@ -59,6 +60,9 @@ _ELECTED_S: Final = 30.0
 """The time to wait for a new leader, or for a defragmented member to catch up."""
 _SETTLED_S: Final = 8.0
 """The time for which adding a member is retried. etcd refuses a new member for 5 s after another has returned."""
+_HISTORY_END: Final = HISTORY_PREFIX + b"\xff"
+_RECORD_ROOM_BYTES: Final = 128 * 1024
+"""The room that a record must find below the quota. A write copies each page on its way through the database's trees."""
 _TEMPORARY_ERRORS: Final = frozenset({"no_leader", "not_leader", "unreachable", "refused", "outcome_unknown"})
 """After these errors the same call may soon be accepted."""
 
@@ -117,6 +121,10 @@ class EtcdClient:
     @property
     def cluster(self) -> str:
         return self._last_poll.cluster if self._last_poll is not None else ""
+
+    @property
+    def last_poll(self) -> Observation | None:
+        return self._last_poll
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         # A poll has one timeout for all members. So if any member needs the full timeout, all get it.
@@ -289,6 +297,15 @@ class EtcdClient:
         """Add one member that is reached at all these URLs."""
         self._change("Cluster/MemberAdd", encode({1: peer_urls, 2: int(as_learner)}))
 
+    def set_peer_url(self, member_id: int, peer_url: str) -> ActionReply:
+        """Replace the peer URLs of a member. Some versions of etcd promote a learner in doing so."""
+        self._require_unchanged_members()
+        leader = self._leader()
+        if any(one.id == member_id and one.peer_urls == (peer_url,) for one in self._poller.members.values()):
+            return _done("set_address", leader, f"the peer URL is {peer_url} already", changed=False)
+        self._change("Cluster/MemberUpdate", encode({1: member_id, 2: peer_url}))
+        return _agreed("set_address", leader)
+
     def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> ActionReply:  # noqa: ARG002 (etcd demotes no voter)
         """Promote the learners among `voters`."""
         if expect is not None:
@@ -384,6 +401,32 @@ class EtcdClient:
         if not messages.has_succeeded(reply):
             raise CtlError("precondition_failed", "the key was changed meanwhile")
         return models.WriteReply(revision=header_of(reply).revision)
+
+    # -- the records of commands -------------------------------------------------------------------
+
+    def records(self, nodes: Sequence[int]) -> Mapping[int, models.KeyPage | CtlError]:
+        return ask_each(self._records, nodes)
+
+    def record_revisions(self) -> list[tuple[bytes, bytes, int]]:
+        return self._records(self._leader().node_id, keys_only=True).rows
+
+    def _records(self, node: int, *, keys_only: bool = False) -> models.KeyPage:
+        request = messages.range_request(HISTORY_PREFIX, end=_HISTORY_END, serializable=True, keys_only=keys_only)
+        items = messages.range_of(self._ask(node, "KV/Range", request)).items
+        return models.KeyPage(rows=[(item.key, item.value, item.revision) for item in items])
+
+    def put_record(self, key: bytes, record: Mapping[str, object]) -> None:
+        """Write a record, unless that write could be the one that raises the alarm `nospace`."""
+        sizes = {one.node_id: one.etcd for one in (self._last_poll or self.observe()).of_members if one.etcd}
+        metrics = ask_each(self.metrics, [node for node in sizes if not sizes[node].quota_bytes])
+        for node, size in sizes.items():
+            quota_bytes = one.quota_bytes if isinstance(one := metrics.get(node), Metrics) else size.quota_bytes
+            if quota_bytes and size.size_bytes + _RECORD_ROOM_BYTES >= quota_bytes:
+                raise CtlError("writes_refused", f"the file of node {node} leaves no room below its quota")
+        self._write(messages.put_request(key, msgspec.json.encode(record), if_revision=None))
+
+    def delete_record(self, key: bytes) -> None:
+        self._write(messages.delete_request(key, if_revision=None))
 
     # -- space -------------------------------------------------------------------------------------
 

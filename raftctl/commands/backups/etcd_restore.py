@@ -24,7 +24,7 @@ import msgspec
 from raftctl.actions.backups.backup_file import opened, require_file
 from raftctl.actions.etcd.members import parse_member
 from raftctl.actions.etcd.snapshot import has_hash, is_snapshot, verify
-from raftctl.actions.etcd.snapshot_members import members_in
+from raftctl.actions.etcd.snapshot_contents import members_in
 from raftctl.advice import FILE, NAME, URL, Advice, Command, see
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
 from raftctl.client.etcd.messages import Member

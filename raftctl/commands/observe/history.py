@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 from raftctl.actions.reports.node_reports import Reports, read_records
-from raftctl.cluster.command_record import RECORDS_KEPT
+from raftctl.cluster.command_record import RECORDS_KEPT, records_in
 from raftctl.cluster.history import KINDS, Event, clock_conflicts, last_loss_of_logs, merged
 from raftctl.cluster.models import AuditLines
 from raftctl.commands.options import option
 from raftctl.config.durations import parse_past_time
+from raftctl.config.settings import Engine
 from raftctl.errors import usage
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
@@ -22,6 +23,16 @@ _CLOCKS_APART_S = 5.0
 """A leader records an event within this time of its followers, even under load."""
 _OUTCOMES = {"unfinished": "no result recorded", "incomplete": "incomplete", "interrupted": "interrupted"}
 _TIME_WIDTH = len("2026-01-01T00:00:00")
+_ONLY_COMMANDS = "on etcd, the history has only commands of raftctl; all other events are in the logs of the members"
+
+
+class _History(NamedTuple):
+    """The fields of the result, which docs/json.md describes."""
+
+    items: list[Event]
+    nodes: list[int]
+    complete: bool
+    complete_since: str | None
 
 
 def history(
@@ -42,9 +53,32 @@ def history(
     raftctl merges the cluster's records of commands with the audit logs of all reachable nodes, even without
     a leader. Add -o wide to see the individual steps of runbooks. This command needs the operate role.
     """
-    if wrong := sorted(set(kind or ()) - set(KINDS)):
-        raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")
+    is_etcd = session.settings.engine is Engine.ETCD
+    kinds = ("action",) if is_etcd else KINDS
+    if wrong := sorted(set(kind or ()) - set(kinds)):
+        raise usage(f"--kind {wrong[0]} is not one of {', '.join(kinds)}", _ONLY_COMMANDS if is_etcd else "")
     begin = _earliest_time(since)
+    found = _read_on_etcd(session) if is_etcd else _read(session, begin)
+    matching = [one for one in found.items if one.at >= begin and one.kind in (kind or kinds)]
+    events = _shortened(session, matching, limit, has_since=since is not None)
+    if is_etcd:
+        session.output.note(_ONLY_COMMANDS)
+    else:
+        _note_start(session, found.complete_since, begin)
+    data = found._replace(items=events)._asdict()
+    session.output.show("history", data, [_table(events)], items=events, names=[one.what for one in events])
+
+
+def _read_on_etcd(session: Session) -> _History:
+    """Return the recorded commands. They are never the whole history, because etcd keeps no audit log."""
+    pages = Reports(session.observe(), "history", session.client.records)
+    pages.require_any(session)
+    records = records_in(row for page in pages.found.values() for row in page.rows)
+    return _History(merged([], records), sorted(pages.found), complete=False, complete_since=None)
+
+
+def _read(session: Session, begin: str) -> _History:
+    """Return all events, and warn of those since `begin` that may be missing."""
     logs = Reports(session.observe(), "history", session.engine.audit_lines)
     logs.require_any(session)
     _warn_of_missing_events(session, logs.found, begin)
@@ -55,17 +89,12 @@ def history(
     clock_warnings = [*_conflict_warnings(lines_of_nodes, begin), *_wrong_clock_warnings(session, nodes)]
     for text in clock_warnings:
         session.output.warn(text)
-    may_have_cut_by_wrong_time = since is not None and bool(clock_warnings)
+    may_have_cut_by_wrong_time = bool(begin and clock_warnings)
     lost_at = last_loss_of_logs(lines_of_nodes)
     complete_since = max(records[0].began_at, lost_at, *_oldest_of_shortened(logs.found).values()) if records else None
     has_displaced_records = len(records) >= RECORDS_KEPT and records[0].began_at > begin
     may_lack_events = has_incomplete_logs or may_have_cut_by_wrong_time or has_displaced_records or lost_at > begin
-    kinds = kind or KINDS
-    matching = [one for one in merged(lines_of_nodes, records) if one.at >= begin and one.kind in kinds]
-    events = _shortened(session, matching, limit, has_since=since is not None)
-    _note_start(session, complete_since, begin)
-    data = {"items": events, "nodes": nodes, "complete": not may_lack_events, "complete_since": complete_since}
-    session.output.show("history", data, [_table(events)], items=events, names=[one.what for one in events])
+    return _History(merged(lines_of_nodes, records), nodes, not may_lack_events, complete_since)
 
 
 def _shortened(session: Session, events: list[Event], limit: int | None, *, has_since: bool) -> list[Event]:

@@ -115,7 +115,9 @@ def _collect(session: Session, observed: Observation) -> _Collected:
     parts["doctor.json"] = diagnosis(session)
     silent = _silent_nodes(observed)
     if observed.is_etcd:
-        not_on_etcd = "etcd reports no history and no settings; its metrics are at /metrics of each member"
+        session.deadline.restart()
+        parts["history.json"] = merged([], read_records(session, [status.node_id for status in observed.of_members]))
+        not_on_etcd = "etcd reports no settings; its metrics are at /metrics of each member"
         return _Collected(parts, [*silent, not_on_etcd])
     of_nodes = _collect_from_nodes(session, observed)
     return _Collected(parts | of_nodes.parts, [*silent, *of_nodes.missing])

@@ -85,6 +85,9 @@ def set_address(
     You can restart the node on its new addresses either before or after this command. If the cluster has no
     leader, use raft-engine set-address.
     """
+    if session.settings.engine is Engine.ETCD:
+        perform(session, [plan_for(observe_settled(session), lambda now: etcd_members.set_address(session, now, member))])
+        return
     node, address = ask_member(session, member)
     observed = observe_settled(session, full_timeout_for=())
     perform(session, [plan_for(observed, lambda now: membership.set_address(session, now, node, address))])

@@ -18,7 +18,7 @@ import pytest
 
 from raftctl.actions.backups.backup_retention import Retention
 from raftctl.actions.etcd.backups import SnapshotTarget
-from raftctl.actions.etcd.snapshot_members import members_in
+from raftctl.actions.etcd.snapshot_contents import members_in
 from raftctl.checks.etcd.restore import etcdutl_rules, members_known, same_cluster
 from raftctl.checks.findings import refusal
 from raftctl.client.etcd.messages import Member
