@@ -45,7 +45,7 @@ from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
 from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember
 from raftctl.runbook.etcd.machine import CONNECT_S, DRIVERS_WORK, DrivenState, Machine
-from raftctl.runbook.etcd.machine_report import MachineReport, Needs
+from raftctl.runbook.etcd.machine_report import WITHOUT_A_MACHINE, MachineReport, Needs
 from raftctl.runbook.etcd.patience import while_progressing
 from raftctl.runbook.etcd.static_pod import USUAL_DIRECTORIES, StaticPod, directories_of
 from raftctl.runbook.framework import AWAITS_OPERATOR, Run
@@ -144,6 +144,11 @@ class MemberDriver:
             self._ask_for_check(pod)  # the first report is about the space and the rights of other directories
         self.check_report()
 
+    def learn_directories(self) -> None:
+        """Call `try_typed`, unless the run knows the directories that typed commands need. An undo waits for nobody."""
+        if self.machine.pod is not None and self.machine.pod.reported is None and not self._run.progress.undoing:
+            self.try_typed()
+
     def _ask_for_check(self, pod: StaticPod) -> tuple[str, str | None]:
         """Have a person run `check`. Return the directories in the manifest, and record them for all later commands."""
         run, node = self._run, self.machine.node
@@ -168,7 +173,8 @@ class MemberDriver:
                 output = path.read_text("utf-8", "replace")
                 if re.search("^raftctl: manifest=", output, re.MULTILINE) and output.endswith("\n"):
                     return output
-        raise CtlError(AWAITS_OPERATOR, f"node {self.machine.node} is not checked yet", hint=TYPE_THEM)
+        hint = Advice(TYPE_THEM, WITHOUT_A_MACHINE if self._needs.is_restore else None)
+        raise CtlError(AWAITS_OPERATOR, f"node {self.machine.node} is not checked yet", hint=hint)
 
     def _keep_report(self, output: str) -> None:
         """Remember the report in the output of `check` or `stop`, if the output has one."""
@@ -196,8 +202,7 @@ class MemberDriver:
                 data, so that a start is not safe. The other drivers need no watch, because they identify the
                 member before they act.
         """
-        if self.machine.pod is not None and self.machine.pod.reported is None:
-            self.try_typed()
+        self.learn_directories()
         run = self._run
         machine = self.machine
         run.guard()
@@ -423,6 +428,7 @@ class MemberDriver:
         Raises:
             CtlError: `command_failed` if a command fails; `refused` if a rule of the step does not hold.
         """
+        self.learn_directories()
         only_starts = verbs == "start"
         if not only_starts:
             self._run.guard()

@@ -302,8 +302,10 @@ class EtcdRestore(Runbook):
         driven_and_running = [node for node in driven if node in running]
         by_hand = [node for node in running if node not in driven]
 
-        for node in self._nodes:
+        for node in by_hand:
             self._driver(run, node).try_typed()
+        for node in self._nodes:
+            self._driver(run, node).learn_directories()
         self._stop_driven(run, driven_and_down)
         self._stop_by_hand(run, by_hand)
         self._stop_driven(run, driven_and_running)
