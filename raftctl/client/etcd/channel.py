@@ -14,6 +14,7 @@ Every call takes these steps, also one with a streamed reply (`_send_with_login`
 
 from __future__ import annotations
 
+import codecs
 import functools
 import itertools
 import os
@@ -21,7 +22,7 @@ import re
 import ssl
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -34,7 +35,7 @@ from raftctl.client.etcd.targets import authority_of, ips_of, target_of
 from raftctl.client.http import Http
 from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
 from raftctl.client.plaintext import check_may_send
-from raftctl.client.tls import inspect
+from raftctl.client.tls import inspect, load_tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.cluster.observation import UNTRUSTED
@@ -78,6 +79,7 @@ _BY_TEXT: Final[tuple[tuple[str, str, Hint], ...]] = (
     ("user name not found", "unauthorized", Advice("etcd has no user with the CN of the client certificate", _LOGIN)),
     ("etcdserver: permission denied", "forbidden", "the user needs the role root"),
     ("auth: permission denied", "forbidden", "the user needs the role root"),
+    ("authentication failed", "unauthorized", "check the user and the password, in which spaces at either end count too"),
     ("auth", "unauthorized", _LOGIN),
     ("unhealthy cluster", "refused", Advice("a voter is down, or returned less than 5 s ago", see("status"))),
     ("database space exceeded", "writes_refused", Advice("to see how to free space", Command("doctor"))),
@@ -377,12 +379,10 @@ class Channels:
 
     @functools.cached_property
     def _credentials(self) -> Any:
-        tls = self._tls
-        authorities = _contents(tls.cacert or _authorities_of_system())
-        key = _contents(tls.key)
-        certificate = _contents(tls.cert)
-        if (key is None) != (certificate is None):
-            raise CtlError("config", "a client certificate needs its key", hint="name both: --cert FILE --key FILE")
+        """grpcio gets the certificates that were validated, because it reads fewer forms of a file and names no file."""
+        checked = load_tls(self._tls).credentials
+        authorities = _as_pem(checked.authorities) or _contents(_authorities_of_system())
+        key, certificate = _contents(checked.key), _as_pem(checked.chain)
         return self._grpc.ssl_channel_credentials(authorities, key, certificate)
 
     def _error(self, error: Any, url: str, within_s: float, *, is_change: bool) -> CtlError:
@@ -502,11 +502,15 @@ def _no_reply(message: str, *, is_change: bool) -> CtlError:
     return CtlError("unreachable", message, hint=_SILENT)
 
 
+def _as_pem(certificates: Sequence[Certificate]) -> bytes | None:
+    return "".join(ssl.DER_cert_to_PEM_cert(one.der) for one in certificates).encode() or None
+
+
 def _contents(path: Path | None) -> bytes | None:
     if path is None:
         return None
     with os_errors_as("config", f"{path} cannot be read"):
-        return path.read_bytes()
+        return path.read_bytes().replace(codecs.BOM_UTF8, b"")
 
 
 def _authorities_of_system() -> Path | None:

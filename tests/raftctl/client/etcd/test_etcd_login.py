@@ -95,6 +95,12 @@ def test_the_error_of_the_login_is_reported(serve, channels, login_error, denial
         assert failed.value.code == code
 
 
+def test_a_wrong_password_gets_no_advice_to_pass_one(serve, channels):
+    with pytest.raises(CtlError) as failed:
+        channels.read(serve("authentication failed, invalid user ID or password").url, STATUS, within_s=LIMIT_S)
+    assert ("spaces" in str(failed.value.hint), "--password-file" in str(failed.value.hint)) == (True, False)
+
+
 def test_a_stream_logs_in_again_if_the_token_has_expired(serve, channels):
     member = serve()
     channels.read(member.url, STATUS, within_s=LIMIT_S)

@@ -88,3 +88,15 @@ def test_the_certificate_must_name_the_host_and_not_its_address(stack, resolver,
     assert b"reply" == status(channels, f"https://127.0.0.1:{port}")
     with pytest.raises(CtlError, match=r"m2\.test"):
         status(channels, f"https://m2.test:{port}")
+
+
+def test_files_with_a_byte_order_mark_work_and_a_wrong_key_is_named(stack, tmp_path):
+    authority = Authority(tmp_path)
+    cert, key = authority.issue("m1", "127.0.0.1")
+    pair = [(key.read_bytes(), cert.read_bytes())]
+    url = f"https://127.0.0.1:{serve(stack, grpc.ssl_server_credentials(pair, authority.file.read_bytes(), True))}"
+    with pytest.raises(CtlError, match=r"other\.key"):
+        status(channels_in(stack, cacert=authority.file, cert=cert, key=authority.issue("other")[1]), url)
+    for path in (authority.file, cert, key):
+        path.write_text(path.read_text("utf-8"), "utf-8-sig")
+    assert status(channels_in(stack, cacert=authority.file, cert=cert, key=key), url) == b"reply"
