@@ -102,8 +102,8 @@ COMPILER_FLAGS = (
     "-fvisibility=hidden",  # modules call each other directly
     "-fno-plt",
 )
-EXTRAS = ("etcd", "test", "bench", "dev")
-"""The dependency groups that are also published as extras. Users install `etcd`; the others were released as extras."""
+EXTRAS = ("test", "bench", "dev")
+"""The dependency groups that are also published as extras. The empty extra `etcd` keeps `raftctl[etcd]` installing."""
 
 
 def requirements(group: str) -> list[str]:
@@ -160,7 +160,7 @@ if __name__ == "__main__":
     setup(
         long_description=description(),
         long_description_content_type="text/markdown",
-        extras_require={name: requirements(name) for name in EXTRAS},
+        extras_require={"etcd": [], **{name: requirements(name) for name in EXTRAS}},
         ext_modules=extensions(),
         cmdclass={"build_ext": BuildExtensions},
     )

@@ -12,14 +12,14 @@ uv=.tools/bin/uv
 
 "$uv" venv --quiet --clear --python "$python" "$home"
 if [ "$versions" = lowest ]; then
-    "$uv" pip compile --quiet --python "$home" --resolution lowest-direct --no-deps --extra etcd pyproject.toml >"$home/versions.txt"
+    "$uv" pip compile --quiet --python "$home" --resolution lowest-direct --no-deps pyproject.toml >"$home/versions.txt"
     grep -E '^(pytest|respx|hypothesis)' constraints.txt >>"$home/versions.txt"
 elif [ "$versions" = newest ]; then
-    "$uv" pip compile --quiet --python "$home" --no-deps --extra etcd pyproject.toml | sed 's/==/>=/' >"$home/versions.txt"
+    "$uv" pip compile --quiet --python "$home" --no-deps pyproject.toml | sed 's/==/>=/' >"$home/versions.txt"
 else
     cp constraints.txt "$home/versions.txt"
 fi
-"$uv" pip install --quiet --python "$home" --overrides "$home/versions.txt" --editable '.[etcd]' --group pytest
+"$uv" pip install --quiet --python "$home" --overrides "$home/versions.txt" --editable . --group pytest
 
 "$home/bin/python" -m pytest -q --tier quick --tier slow \
     tests/recipes/test_escapes.py tests/recipes/test_influence.py tests/recipes/test_influence_property.py tests/recipes/test_uses.py

@@ -82,7 +82,7 @@ def script(make_cluster):
 
 @pytest.mark.parametrize("has_terminal", [pytest.param(True, marks=pytest.mark.slow), False])
 def test_the_first_screen_of_the_readme(script, has_terminal):
-    first_screen = "".join((ROOT / "README.md").read_text("utf-8").splitlines(keepends=True)[:24])
+    first_screen = (ROOT / "README.md").read_text("utf-8").partition("[operate an etcd]")[0]
     up, *lines = (line for line in commands(first_screen) if line.startswith("raftctl "))
     (confirmation,) = re.findall(r"`(--.*?)`", first_screen)
     script.run(up)

@@ -343,15 +343,6 @@ def test_client_certificates(tmp_path: Path):
             assert hint in cluster.raftctl("--engine", "etcd", "-e", url, "status").stderr
 
 
-def test_without_the_extra_one_sentence_names_the_command(cluster: EtcdCluster, tmp_path: Path):
-    (tmp_path / "grpc.py").write_text("raise ImportError('none')\n", "utf-8")
-    variables = environment(cluster.folder) | {"PYTHONPATH": str(tmp_path)}
-    command = [sys.executable, "-m", "raftctl", "status"]  # a forked raftctl has grpc already
-    result = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
-    assert (result.returncode, result.stderr.count("\n")) == (3, 2)
-    assert "pip install 'raftctl[etcd]'" in result.stderr
-
-
 @pytest.mark.full
 @needs_etcdctl
 def test_doctor_frees_a_full_database_that_needs_no_compaction(tmp_path: Path):

@@ -41,13 +41,11 @@ def documented() -> tuple[str, str]:
     return with_names(create), f"{apply} --yes"
 
 
-def install_raftctl(operator: Shell, wheels: Path, requirement: str = "raftctl") -> None:
+def install_raftctl(operator: Shell, wheels: Path) -> None:
     """Give the operator the directory `wheels`, and the raftctl that is in it."""
     shutil.rmtree(operator.home / "wheels", ignore_errors=True)
     shutil.copytree(wheels, operator.home / "wheels")
-    operator.type_in_linux(
-        f"python3 -m venv .local && .local/bin/pip install -qU --no-index --find-links wheels '{requirement}'"
-    )
+    operator.type_in_linux("python3 -m venv .local && .local/bin/pip install -qU --no-index --find-links wheels raftctl")
 
 
 def accept_host_key(operator: Shell, host: Host) -> None:

@@ -29,7 +29,7 @@ def collect_wheels(package: Path | None) -> None:
     if package is None:
         print("Building a wheel of this clone.")
         package = _build(ROOT, SCRATCH)
-    _download(f"{package}[etcd]", WHEELS)
+    _download(str(package), WHEELS)
 
 
 def collect_released_wheels() -> None:

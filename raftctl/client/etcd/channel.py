@@ -532,15 +532,8 @@ def _unfinished_login(url: str, cause: CtlError) -> CtlError:
 
 
 def _grpc() -> Any:
-    """Import and return the module `grpc`.
-
-    Raises:
-        CtlError: `config` if grpcio is not installed.
-    """
+    """Import and return the module `grpc`."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # grpcio's log lines must not appear in our output
-    try:
-        import grpc  # noqa: PLC0415
-    except ImportError as error:
-        message = "operating etcd needs the package grpcio, which is not installed"
-        raise CtlError("config", message, hint="pip install 'raftctl[etcd]'") from error
+    import grpc  # noqa: PLC0415 (slow to load, and only etcd needs it)
+
     return grpc

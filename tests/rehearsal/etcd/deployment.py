@@ -28,7 +28,7 @@ def documented(section: str) -> list[str]:
 def deploy_etcd(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
     """Form the cluster `cp` of the members cp1 to cp3, and return how many seconds that took."""
     require(ETCDUTL.exists(), f"{ETCDUTL} is missing\nhint: sh scripts/install_etcd.sh")
-    install_raftctl(operator, WHEELS, "raftctl[etcd]")
+    install_raftctl(operator, WHEELS)
     shutil.copy(ETCDUTL, operator.home / ".local/bin")
     began = time.monotonic()
     operator.type(f"{NEW_CERTIFICATE} -subj /CN=ca -out ca.crt -keyout ca.key")

@@ -6,6 +6,7 @@ import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import grpc
 import pytest
 
 from raftctl.client.etcd.channel import Channels
@@ -14,7 +15,6 @@ from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 
-grpc = pytest.importorskip("grpc")
 _TRIES = 8
 _LIMIT_S = 30.0
 """With gRPC's own waits, the eighth try comes after some 40 s."""

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from unittest import mock
 
+import grpc
 import pytest
 import tomlkit
 from hypothesis import given
@@ -25,7 +26,6 @@ from raftctl.runbook.drivers.command import environment_for
 from raftctl.runbook.etcd.restore import EtcdRestore
 from raftctl.session import Session
 
-grpc = pytest.importorskip("grpc")
 STATUS = "Maintenance/Status"
 LIMIT_S = 60.0
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
+import grpc
 import pytest
 
 from raft_engine.common.net import lookups
@@ -17,7 +18,6 @@ from tests.certificates import Authority
 from tests.names import dropping
 from tests.polling import DEADLINE_S
 
-grpc = pytest.importorskip("grpc")
 pytestmark = pytest.mark.slow
 
 
