@@ -17,7 +17,7 @@ import copy
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple, Self, TypeAlias
 
-from raftctl.text import quoted
+from raftctl.text import command_line, quoted
 
 
 class Placeholder(str):
@@ -114,7 +114,7 @@ class Command:
         return [*self.program.split(), *_words(self.cluster_options), *self.path.split(), *rest]
 
     def __str__(self) -> str:
-        line = " ".join(map(quoted, self.argv))
+        line = command_line(self.argv)
         if self.input_file:
             line += f" < {quoted(self.input_file)}"
         if self.output_file:

@@ -22,6 +22,11 @@ def for_shell(word: str) -> str:
     return f"-- {quoted(word)}" if word.startswith("-") else quoted(word)
 
 
+def command_line(words: Iterable[str]) -> str:
+    """Return words as a person types them. Every command that raftctl prints is put together here."""
+    return " ".join(map(quoted, words))
+
+
 def quoted(word: str) -> str:
     """Return one word, quoted for bash, zsh and ksh; control characters and invalid UTF-8 as escapes."""
     if word.isprintable():

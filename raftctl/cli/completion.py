@@ -35,7 +35,7 @@ def _rejoin_bash_words() -> None:
         return
     upto_cursor = [*words, ""][: at + 1]  # after a space, the cursor is in a new, empty word
     joined = _joined(upto_cursor)
-    os.environ.update(COMP_WORDS=shlex.join(joined), COMP_CWORD=str(len(joined) - 1))
+    os.environ.update(COMP_WORDS=shlex.join(joined), COMP_CWORD=str(len(joined) - 1))  # noqa: TID251 (not printed)
 
 
 def _joined(words: Sequence[str]) -> list[str]:

@@ -47,7 +47,7 @@ class Site(NamedTuple):
             return pod.typed(words, asks=asks)
         if (host_port := host_and_port(self.address.management)) is None:
             return Words("", *words)  # the path of the command is empty, because the words include the program
-        return OtherCommand("ssh -t" if asks else "ssh", host_port[0], shlex.join(words))
+        return OtherCommand("ssh -t" if asks else "ssh", host_port[0], shlex.join(words))  # noqa: TID251 (for the remote shell)
 
     def service(self, verb: str) -> Command | None:
         """Return the command that starts, stops or restarts the node, if the node is a service."""

@@ -16,7 +16,7 @@ from raftctl.config.settings import Settings
 from raftctl.errors import CtlError
 from raftctl.output.folding import folded
 from raftctl.output.render import Output, terminal_columns
-from raftctl.output.tables import Tone
+from raftctl.output.tables import Tone, harmless
 from raftctl.text import printable
 
 
@@ -92,7 +92,7 @@ def _why_not_asked(settings: Settings, cluster: str, *, needs_name: bool) -> str
 
 def _answer(output: Output, prompt: str) -> str:
     width = terminal_columns(sys.stderr) - len(" yes ")  # leave room for the answer
-    sys.stderr.write(output.tone(folded(prompt, width, ""), Tone.STRONG) + " ")
+    sys.stderr.write(output.tone(folded(harmless(prompt, color=False), width, ""), Tone.STRONG) + " ")
     line = ""
     try:
         sys.stderr.flush()

@@ -21,7 +21,19 @@ from raftctl.output import document, streams
 from raftctl.output.cluster_options import aimed
 from raftctl.output.folding import folded, folded_step
 from raftctl.output.status_line import StatusLine
-from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, is_drawn_as_records, paint, plain, widened
+from raftctl.output.tables import (
+    Cell,
+    Column,
+    Table,
+    Tone,
+    cell_texts,
+    drawn,
+    harmless,
+    is_drawn_as_records,
+    paint,
+    plain,
+    widened,
+)
 from raftctl.text import printable
 
 Part = Table | Cell | Labelled | Hint
@@ -288,7 +300,7 @@ class Output:
         if isinstance(part, Advice | Command):
             return self._drawn_advice("", part, stream)
         if isinstance(part, str):
-            return _fitted(part, stream)
+            return _fitted(harmless(part, color=self._colors(stream)), stream)
         return self._drawn_table(part, stream)
 
     def _drawn_table(self, table: Table, stream: TextIO) -> str:

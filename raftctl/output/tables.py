@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import enum
 import io
+import re
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from operator import itemgetter
@@ -70,6 +71,13 @@ def paint(text: str, tone: Tone, *, color: bool) -> str:
     """Return `text` in the colour of `tone`, if `color` is set."""
     code = _ANSI.get(tone)
     return f"\x1b[{code}m{text}\x1b[0m" if color and code else text
+
+
+def harmless(text: str, *, color: bool) -> str:
+    """Return text with its control characters visible, except for line ends, tabs, and the colours of `paint` if wanted."""
+    kept = "|".join([r"\r?\n|\t", *(rf"\x1b\[{code}m" for code in ("0", *_ANSI.values()) if color)])
+    parts = re.split(f"({kept})", text)
+    return "".join(part if at % 2 else printable(part) for at, part in enumerate(parts))
 
 
 def plain(table: Table) -> str:

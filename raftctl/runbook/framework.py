@@ -99,7 +99,7 @@ from raftctl.runbook.lock import ClusterClock, ClusterLock, NoLock
 from raftctl.runbook.past_runs import PastRun, remember
 from raftctl.runbook.state import Facts, State, changes, facts_of, shared, state_of
 from raftctl.session import Session
-from raftctl.text import listed, node_list
+from raftctl.text import listed, node_list, printable
 
 T = TypeVar("T")
 
@@ -485,7 +485,7 @@ class Run:
     def note(self, message: str) -> None:
         """Write a remark to the journal, and show it."""
         self._record_note(message)
-        self.output.note(f"      {message}")
+        self.output.note(f"      {printable(message)}")
 
     def note_retry(self, obstacle: str) -> None:
         """Record and show that a request is repeated. In brief output, the next status replaces the remark."""
@@ -506,7 +506,7 @@ class Run:
         if self._is_brief and not self.progress.undoing:
             self.output.status(f"{self._status_title}: {text}")
         else:
-            self.output.note(margin + text)
+            self.output.note(margin + printable(text))
 
     @property
     def _is_brief(self) -> bool:

@@ -10,7 +10,7 @@ from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.client.etcd.messages import Member
 from raftctl.config.node_number import node_number
 from raftctl.errors import CtlError, usage
-from raftctl.text import printable
+from raftctl.text import command_line, printable
 
 
 def node_named(typed: str, members: Mapping[int, Member]) -> int:
@@ -75,7 +75,5 @@ def options_to_join(name: str, initial_cluster: str) -> str:
     """Return the options with which a person starts a member that was added."""
     entries = [entry.partition("=") for entry in initial_cluster.split(",")]
     own = ",".join(url for member, _, url in entries if member == name)
-    return (
-        f"--name {name} --initial-advertise-peer-urls {own} "
-        f"--initial-cluster {initial_cluster} --initial-cluster-state existing"
-    )
+    urls = ["--initial-advertise-peer-urls", own, "--initial-cluster", initial_cluster]
+    return command_line(["--name", name, *urls, "--initial-cluster-state", "existing"])

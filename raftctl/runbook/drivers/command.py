@@ -14,7 +14,6 @@ import contextlib
 import os
 import re
 import selectors
-import shlex
 import signal
 import subprocess
 import time
@@ -33,7 +32,7 @@ from raftctl.runbook.framework import Run
 from raftctl.runbook.shell_syntax import doubts_about, split_template
 from raftctl.runbook.shell_values import check_harmless, fill
 from raftctl.session import Session
-from raftctl.text import human_seconds, printable
+from raftctl.text import command_line, human_seconds, printable
 
 TIME_LIMIT_S: Final = 300.0
 """Limit for one command. A service manager gives a process 90 s to stop before it kills it."""
@@ -158,7 +157,7 @@ def run_words(
     Raises:
         CtlError: `command_failed` if the command fails. The message has the exit status and the last lines.
     """
-    report(f"$ {shlex.join(words)}")
+    report(f"$ {command_line(words)}")
     try:
         with (stdin or Path(os.devnull)).open("rb") as source:
             process = subprocess.Popen(  # noqa: S603 (a command from the operator's own file, without a shell)

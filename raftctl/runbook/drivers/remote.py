@@ -90,7 +90,7 @@ def run_on(
     if not re.fullmatch(r"[\w:][\w.:%-]*", host):  # a ProxyCommand passes the host to a shell
         raise CtlError("config", f"{what}: {host!r} is not the name or the address of a host")
     escaped_words = [word.translate(_ESCAPES) for word in words]
-    remote = shlex.join(["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *escaped_words])  # the second "sh" is `$0`
+    remote = shlex.join(["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *escaped_words])  # noqa: TID251 (the second "sh" is `$0`)
     where = f"{what} on {host}"
     ssh_result = _run([*_SSH, host, remote], where, stdin, limit_s, poll)
     _banner, begin_line, stdout = ssh_result.stdout.partition(f"{_BEGIN_LINE}\n")

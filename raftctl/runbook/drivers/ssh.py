@@ -8,7 +8,6 @@ Source: docs/runbooks.md.
 
 from __future__ import annotations
 
-import shlex
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -22,8 +21,9 @@ from raftctl.errors import CtlError
 from raftctl.runbook.drivers.command import CommandDriver, last_lines
 from raftctl.runbook.drivers.remote import run_on
 from raftctl.runbook.framework import Run
+from raftctl.text import command_line
 
-_ENGINE: Final = shlex.join(SERVICE_ENGINE)
+_ENGINE: Final = command_line(SERVICE_ENGINE)
 _COMMANDS: Final = {
     "check": f"sh -c 'systemctl cat {SERVICE} >/dev/null && {_ENGINE} --version'",
     "stop": f"systemctl stop {SERVICE}",
@@ -125,7 +125,7 @@ class SshDriver(CommandDriver):
     def _run(self, verb: str, more: Mapping[str, object] | None = None) -> str:
         words = self._words(verb, more)
         if verb != "check":
-            self.run.quote(f"{self.host}# {shlex.join(words)}")
+            self.run.quote(f"{self.host}# {command_line(words)}")
         began = time.monotonic()
         try:
             return self.on_machine(words, verb)

@@ -25,7 +25,6 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import re
-import shlex
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -52,7 +51,7 @@ from raftctl.runbook.framework import AWAITS_OPERATOR, Run
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.steps.catch_up import Limit
 from raftctl.session import Session
-from raftctl.text import for_shell, human_seconds, printable
+from raftctl.text import command_line, for_shell, human_seconds, printable
 
 DRIVERS: Final = ("command", "kubeadm", "local", "manual", "ssh")
 _EXAMPLE_SCRIPT: Final = "ssh root@HOST /usr/local/sbin/etcd-member"
@@ -466,8 +465,7 @@ class MemberDriver:
     def _start_process_unless_running(self, local: LocalMember, initial_cluster: str, *, as_before: bool = False) -> None:
         """Start a process of this machine. Like the command `start` of any other driver, this is safe to repeat."""
         if not self.machine.listens():
-            command_line = local.start(initial_cluster, as_before=as_before)
-            self._show(f"$ {command_line}")
+            self._show(f"$ {local.start(initial_cluster, as_before=as_before)}")
 
     def _run_command(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> str:
         run = self._run
@@ -488,10 +486,10 @@ class MemberDriver:
         say = self._run.output.say
         may_lack_scripts = verb in {"check", "stop"} and self._report is None  # a report shows that they have run
         if pod is not None and may_lack_scripts:
-            say(printable(f"  $ {pod.copy_command}"))
+            say(f"  $ {pod.copy_command}")
         words = self.machine.words(self._run.session, verb, values)
-        command = pod.over_ssh(words) if pod else shlex.join(words)
-        say(printable(f"  $ {command}{redirection}"))
+        command = pod.over_ssh(words) if pod else command_line(words)
+        say(f"  $ {command}{redirection}")
 
     def _ask_person(self, request: str) -> None:
         """Print the request if a person operates this member."""

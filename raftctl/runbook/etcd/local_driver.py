@@ -32,7 +32,7 @@ from raftctl.config.reading import read_bytes
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.local_cluster import pids_listening_at
 from raftctl.runbook.drivers.command import last_lines
-from raftctl.text import printable
+from raftctl.text import command_line, printable
 
 _STOP_S: Final = 15.0
 _REPLACED: Final = ("initial-cluster", "initial-cluster-state", "initial-advertise-peer-urls", "force-new-cluster")
@@ -145,7 +145,7 @@ def process_of(name: str, client_url: str, start: str | None, *, wipes: bool = F
         )
     if process.member_name != name:
         source = f"the process at {printable(client_url)}" if pid is not None else "`start` in the context"
-        message = f"{source} is not the command line of the member {name}: {printable(shlex.join(process.words))}"
+        message = f"{source} is not the command line of the member {name}: {command_line(process.words)}"
         raise CtlError("refused", message, hint=_INSTEAD)
     return process
 
@@ -161,7 +161,7 @@ def _intended_process(name: str, pid: int | None, start: str | None) -> MemberPr
         return running if start is None else _with_new_command_line(name, running, start)
     if start is not None:
         return _with_config_file(MemberProcess(words=shlex.split(start), folder=str(Path.home())))
-    hint = Advice(f"write its command line into the context: start = 'etcd --name {name} …'", f"or {_INSTEAD}")
+    hint = Advice("write its command line into the context: start = 'etcd --name NAME …'", f"or {_INSTEAD}")
     raise CtlError("refused", f"{name} is not a running process of yours, so its command line is unknown", hint=hint)
 
 
@@ -335,7 +335,7 @@ class LocalMember:
                 )
         except OSError as error:
             raise CtlError("command_failed", f"{process.words[0]} cannot be started: {error}") from error
-        return shlex.join(process.words)
+        return command_line(process.words)
 
     def check_still_running(self) -> None:
         """Check that the started process is still running.

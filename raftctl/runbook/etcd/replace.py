@@ -29,7 +29,7 @@ from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import reach
 from raftctl.session import Session
-from raftctl.text import human_seconds
+from raftctl.text import human_seconds, printable
 
 
 class EtcdReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -134,7 +134,7 @@ class EtcdReplace(Runbook):
         limit_s = self.params.timeout_s
         membership.await_listed(run, state, limit_s)
         options = options_to_join(state.name, initial_cluster_of(client.members(), {int(state.new_id, 16): state.name}))
-        run.output.say(f"please start {state.name} with an empty data directory and these options: {options}")
+        run.output.say(f"please start {printable(state.name)} with an empty data directory and these options: {options}")
         run.output.say(f"waiting up to {human_seconds(limit_s)}")
         late = f"{state.name} was not started in time"
 

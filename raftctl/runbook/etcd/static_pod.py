@@ -26,6 +26,7 @@ from raftctl.config.manifest import Manifest, read_manifest
 from raftctl.config.paths import config_path, path_of
 from raftctl.errors import CtlError
 from raftctl.session import Session
+from raftctl.text import command_line
 
 KUBEADM_SCRIPT: Final = Path(__file__).with_name("scripts") / "kubeadm.sh"
 DATA_SCRIPT: Final = KUBEADM_SCRIPT.with_name("etcd-data.sh")
@@ -68,11 +69,11 @@ class StaticPod(msgspec.Struct, frozen=True):
     def copy_command(self) -> str:
         """The command that a person types on this machine to copy the scripts to the member's machine."""
         home = f"root@[{self.host}]:" if ":" in self.host else f"root@{self.host}:"
-        return shlex.join(["scp", str(KUBEADM_SCRIPT), str(DATA_SCRIPT), home])
+        return command_line(["scp", str(KUBEADM_SCRIPT), str(DATA_SCRIPT), home])
 
     def over_ssh(self, words: list[str]) -> str:
         """Return what a person types on this machine to run a command on the member's machine."""
-        return shlex.join(["ssh", f"root@{self.host}", *map(shlex.quote, words)])
+        return command_line(["ssh", f"root@{self.host}", *map(shlex.quote, words)])
 
 
 def manifest_variables(manifest: Path) -> list[str]:

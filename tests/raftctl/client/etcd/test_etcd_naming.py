@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
 from raftctl.client.etcd.messages import Member
@@ -60,3 +62,10 @@ def test_a_new_member_is_started_with_its_own_peer_urls():
         "--name m2 --initial-advertise-peer-urls http://b:1,http://c:1 "
         "--initial-cluster m1=http://a:1,m2=http://b:1,m2=http://c:1 --initial-cluster-state existing"
     )
+
+
+@pytest.mark.parametrize("name", ["a b", "$(echo x);'", "\x1b[2J\n"])
+def test_the_printed_options_give_a_shell_the_name_as_one_word(name):
+    options = options_to_join(name, f"{name}=http://a:1")
+    words = subprocess.check_output(["bash", "-c", f"printf '%s\\0' {options}"], text=True).split("\0")
+    assert (options.isprintable(), words[1], words[5]) == (True, name, f"{name}=http://a:1")
