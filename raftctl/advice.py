@@ -26,8 +26,8 @@ class Placeholder(str):
     __slots__ = ()
 
 
-DIR, FILE, HOST, KEY, N, NAME, NODE, REPORT, RUN, URL = map(
-    Placeholder, ["DIR", "FILE", "HOST", "KEY", "N", "NAME", "NODE", "REPORT", "RUN", "URL"]
+COMMAND, DIR, FILE, HOST, KEY, N, NAME, NODE, REPORT, RUN, URL = map(
+    Placeholder, ["COMMAND", "DIR", "FILE", "HOST", "KEY", "N", "NAME", "NODE", "REPORT", "RUN", "URL"]
 )
 
 

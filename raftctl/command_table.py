@@ -312,7 +312,6 @@ _OPERATE: Final = {
             "Restart all members one at a time, the leader last.\n\nA member is restarted only after the previous one is "
             "back.",
             "--dry-run", options={"only": "Only this member; repeatable.", "driver": _DRIVER},
-            lacks={"reboot": Unsupported("reboot each machine by hand when --driver manual asks for its stop")},
         ),
     ),
     "drain": _changing(

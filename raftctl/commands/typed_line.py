@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import typer
 
-from raftctl.advice import Command, Placeholder, TypedCommand
+from raftctl.advice import COMMAND, Command, Placeholder, TypedCommand
 from raftctl.command_table import PREFERRED
 from raftctl.config.settings import Flags
 from raftctl.errors import without_passwords
@@ -18,6 +18,8 @@ from raftctl.text import quoted
 
 _RUNBOOK_VALUES: Final = "set"
 """The option with the values of a runbook's parameters, which may be secret."""
+_OPERATORS_COMMAND: Final = "while-stopped"
+"""The option with a command for the machines, which may have secrets too."""
 _STANDARD_INPUT: Final = frozenset({"-", "/dev/stdin"})
 _NOT_OPTIONS: Final = ("is_fix", "rebuild_interval_s")
 _SHORT_NAMES: Final = {"context": "c", "endpoint": "e", "output": "o"}
@@ -32,6 +34,8 @@ def line_for_audit(ctx: typer.Context, path: str, values: Mapping[str, Any], fla
     """Return the command line without the common options except `--override`, and without secrets."""
     arguments, options = _own_parameters(ctx, values)
     options.pop(_RUNBOOK_VALUES, None)
+    if _OPERATORS_COMMAND in options:
+        options[_OPERATORS_COMMAND] = COMMAND
     command = Command(path, *arguments, **options, override=[*flags.override])
     return without_passwords(" ".join(map(quoted, command.argv[1:])))
 

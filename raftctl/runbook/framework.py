@@ -197,7 +197,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
 class Runbook(abc.ABC):
     """One kind of operation with the parameters of one run."""
 
-    name: ClassVar[str]
+    name: str
     awaits: ClassVar[frozenset[str]] = frozenset()
     """The ids of rules that fail for a short time after nodes were started. Planning waits until they hold."""
     replaces_cluster: ClassVar[bool] = False
@@ -292,8 +292,13 @@ class Runbook(abc.ABC):
         """Return the steps in order. The names must be the same whenever the run is resumed."""
 
     def commands(self, cluster: str) -> list[str]:  # noqa: ARG002 (overrides need the name)
-        """Return the commands that the parameters would run on this machine, so that an operator can review them."""
+        """Return the commands that the parameters would run, so that an operator can review them."""
         return []
+
+    @property
+    def remarks(self) -> Sequence[str]:
+        """Notes for every plan of the run, even a resumed one. Unlike the titles of steps, they stay out of the lock."""
+        return ()
 
     def has_stopped_writes(self, run: Run) -> bool:  # noqa: ARG002 (overrides need the run)
         """Return whether the steps so far have taken the quorum away, as planned."""

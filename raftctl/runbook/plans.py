@@ -68,7 +68,7 @@ def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
         what=what,
         findings=_first_of_each_rule(findings),
         steps=sentences(steps, undo=undo),
-        notes=_notes(why_final, undo=undo),
+        notes=[*run.runbook.remarks, *_notes(why_final, undo=undo)],
         tier=tier,
         node=run.runbook.node,
     )

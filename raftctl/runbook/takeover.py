@@ -236,13 +236,14 @@ def _finishing_plan(
     runbook.load_state(progress.facts)
     remaining = steps_left(runbook, progress, undo=progress.undoing)
     findings = [*kept, *_changed_driver_findings(runbook, observed, stage, remaining), lock_finding]
+    origin = f"{holder.operator} started it on {holder.host} at {holder.since}, as run {holder.run}"
     what = f"the rollback of {stage.what}" if progress.undoing else stage.what
     return Plan(
         cluster=observed.cluster,
         what=printable(f"finish {what} on cluster {observed.cluster}"),
         findings=apply_relevant_overrides(findings, session.flags.override),
         steps=sentences(remaining, undo=progress.undoing),
-        notes=[printable(f"{holder.operator} started it on {holder.host} at {holder.since}, as run {holder.run}")],
+        notes=[*runbook.remarks, printable(origin)],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
         node=runbook.node,
     )

@@ -28,6 +28,7 @@ export RAFT_INSTALL_ROOT="${0%/*}/../machines/$SSH_HOST"
 RAFT_INSTALL_ROOT=$(realpath "$RAFT_INSTALL_ROOT")
 set -- "$(printf %s "$*" | sed -E "s,([ '=])(/etc/raft|/usr/local/bin),\1$RAFT_INSTALL_ROOT\2,g")"
 set -- "$(printf %s "$*" | sed "s,/proc/sys/kernel/random/boot_id,$RAFT_INSTALL_ROOT/run/boot_id,g")"
+set -- "$(printf %s "$*" | sed "s,/var/log/raftctl,$RAFT_INSTALL_ROOT/run/raftctl,g")"
 """
 _SYSTEMCTL = """\
 cd "$RAFT_INSTALL_ROOT/run" || exit

@@ -43,6 +43,7 @@ from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.etcd_cluster import YES
 from tests.acceptance.etcd_control_plane import ControlPlane
 from tests.acceptance.stops import Stops, Voters
+from tests.raftctl import fake_ssh
 
 forked.preload(etcd_faults.__name__, ControlPlane.__module__)
 
@@ -51,11 +52,16 @@ RUNS = {
     "rejoin-cp2": "rejoin-node cp2",
     "replace": "replace-node cp3 --with cp4={peer}",
     "restart": "rolling-restart",
+    "patch": "rolling-restart --while-stopped upgrade --reboot",
     "restore": "backup restore {folder}/cp.db",
     "survivor": "backup restore --from-survivor",
 }
-DRIVEN = [(run, "command") for run in RUNS if run != "rejoin-cp1"] + [(run, "kubeadm") for run in RUNS if run != "replace"]
-"""With the driver command, cp1 is a machine like the others. A replacement uses no driver."""
+DRIVEN = [
+    *((run, "command") for run in RUNS if run not in {"rejoin-cp1", "patch"}),
+    *((run, "kubeadm") for run in RUNS if run not in {"replace", "patch"}),
+    ("patch", "ssh"),
+]
+"""With the drivers command and ssh, cp1 is a machine like the others. A replacement uses no driver."""
 AT_A_CALL = ("fails-before", "fails-after", "does-nothing", "machine-off", "killed")
 FAULTS = {
     "check": ("fails-before", "does-nothing", "machine-off", "killed"),  # it changes nothing, so before is after
@@ -76,7 +82,7 @@ _FOLDERS: set[Path] = set()
 _MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 _SH = """\
 #!/bin/sh
-case ${1:-} in *kubeadm.sh) ;; *) exec /bin/sh "$@" ;; esac
+case ${1:-} in *kubeadm.sh | */bin/host) ;; *) exec /bin/sh "$@" ;; esac
 node=$(basename "${MANIFEST%/manifests/*}")
 [ ! -e "$NODES/$node/off" ] || { echo "no route to $node" >&2; exit 255; }
 export DATA_DIR="$NODES/$node/data" # so that each verb is one call
@@ -93,6 +99,27 @@ esac
 exit 1
 """
 """Stands in for sh, through which every driver calls kubeadm.sh."""
+_FOR_PATCHING = {
+    "ssh": """\
+while [ "${1#-}" != "$1" ]; do shift; done
+export ROOT="$NODES/cp${1##*.}"
+export MANIFEST="$ROOT/manifests/etcd.yaml"
+[ ! -e "$ROOT/off" ] || { echo "No route to host" >&2; exit 255; }
+line=$(printf %s "$2" | sed -E "s#$NODES/cp1|/var/log|/proc/sys/kernel/random#$ROOT#g")
+case $line in
+*RAFTCTL_MEMBER_NAME*) ;;
+*'systemctl reboot'*) exec sh "$NODES/bin/host" reboot "$line" ;;
+*'timeout -k'*) exec sh "$NODES/bin/host" command "$line" ;;
+*'flock -w'*) exec sh "$NODES/bin/host" wait "$line" ;;
+esac
+exec sh -c "$line"
+""",
+    "host": 'eval "$2"',
+    "sudo": fake_ssh.SUDO,
+    "upgrade": '[ ! -e "$MANIFEST" ] && cp "$ROOT/boot_id" "$ROOT/patched"',
+    "systemctl": '[ ! -e "$MANIFEST" ] && cat /proc/sys/kernel/random/uuid > "$ROOT/boot_id"',
+}
+"""Stand-ins for the driver ssh. An upgrade and a reboot fail unless the member is stopped."""
 _ETCDUTL = """\
 #!/bin/sh
 {} "$@" || exit
@@ -142,6 +169,11 @@ class Lab(ControlPlane):
             (folder / "bin" / name).write_text(text, "utf-8")
             (folder / "bin" / name).chmod(0o755)
         (folder / "calls").touch()
+        if case.driver == "ssh":
+            for name, script in _FOR_PATCHING.items():
+                fake_ssh.program(folder / "bin", name, script)
+            for number in self.clients:
+                (folder / f"cp{number}/boot_id").write_text("first", "utf-8")
 
     def prepare(self) -> None:
         """Form the cluster with cp1 as its leader, so that every run passes the same places."""
@@ -301,6 +333,9 @@ class Lab(ControlPlane):
             assert [*self.folder.glob(f"cp{number}/data/retired-*/snap/db")], "nothing was wiped"
         elif run == "restart":
             assert all(self.pid(number) != pid for number, pid in self.pids.items()), "a member was not restarted"
+        elif run == "patch":
+            for machine in (self.folder / f"cp{number}" for number in self.pids):
+                assert (machine / "patched").read_text() != (machine / "boot_id").read_text(), "no reboot followed"
         elif run == "replace":
             names = [member.name for member in members_of(self.ask(4, "Cluster/MemberList"))]
             assert ("cp4" in names, "cp3" in names) == (True, False)
@@ -383,7 +418,9 @@ class Lab(ControlPlane):
             offered = [line for line in offered if line not in refused] or offered
             stopped = [number for number in self.clients if self.aside(number).exists()]
             if offered:
-                code, printed = self.type(re.sub(r"NAME(?==http://127.0.0.(\d))", r"cp\1", offered[0]))
+                code, printed = self.type(
+                    re.sub(r"NAME(?==http://127.0.0.(\d))", r"cp\1", offered[0]).replace("COMMAND", "upgrade")
+                )
                 refused |= {offered[0]} if code == 5 else set()
             elif self.raftctl("health", "--wait", "--timeout", "6s").returncode == 0:
                 break
@@ -424,7 +461,7 @@ def points_of(folder: Path, run: str, driver: str) -> list[Case]:
     calls = (folder / "calls").read_text("utf-8").split()
     places = sorted({f"{call}-{count + 1}" for call in calls for count in range(calls.count(call))})
     own = (folder / "places").read_text("utf-8").split()
-    is_first = next(one for name, one in DRIVEN if name == run) == driver
+    is_first = next(one for name, one in DRIVEN if name == run) == driver != "ssh"
     places += [place for place in own if is_first or place.startswith("step-")]  # no driver sends the requests
     points = [Case(run, driver, place, what) for place in places for what in FAULTS.get(place.split("-")[0], AT_A_CALL)]
     return [case for case in points if _is_a_point_of_its_own(case)]

@@ -426,6 +426,22 @@ class Reboot(Restart):
         return (self.target.directory / "run/boot_id").read_text()
 
 
+class Patch(Reboot):
+    """With a command that fails if the node runs, and then starts the node itself."""
+
+    COMMAND = (
+        'cd "$RAFT_INSTALL_ROOT/run" && [ -z "$(systemctl show ActiveState)" ] && cp boot_id patched && systemctl start'
+    )
+
+    def prepare(self):
+        words = super().prepare()
+        (self.target.directory / "run/patched").write_text("")
+        return *words, "--while-stopped", self.COMMAND
+
+    def has_effect(self):
+        return super().has_effect() and (self.target.directory / "run/patched").read_text() not in {"", self._boot_id()}
+
+
 class Apply(Restart):
     """`cluster apply` with a new token for all machines, and a new setting for the leader."""
 
@@ -568,6 +584,7 @@ SUBJECTS = {
     "restart-http": (Restart, "http"),
     "restart-command": (Restart, "command"),
     "reboot": (Reboot, "ssh"),
+    "patch": (Patch, "ssh"),
     "apply": (Apply, "ssh"),
     "drain": (Drain, "http"),
     "replace": (Replace, "http"),

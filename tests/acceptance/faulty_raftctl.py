@@ -19,7 +19,7 @@ from raftctl.cluster.models import ActionReply, WipeReply
 from raftctl.errors import CtlError
 from raftctl.runbook.apply import delivery
 from raftctl.runbook.builtin import rejoin, rejoin_blank
-from raftctl.runbook.drivers import command, ssh
+from raftctl.runbook.drivers import command, host, ssh
 from raftctl.runbook.drivers.remote import Result, run_on
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps import catch_up
@@ -47,7 +47,7 @@ WAIT_S = 8.0
 
 
 def is_driver_call(place):
-    return place.partition("/")[2] in {*PRETENDED, "$stop", "$wipe", "$start", "$install", "$reboot"}
+    return place.partition("/")[2] in {*PRETENDED, "$stop", "$wipe", "$start", "$install", "$wait", "$command", "$reboot"}
 
 
 class Fault:
@@ -121,7 +121,7 @@ def _install(fault):
         act = functools.partial(run_on, host, words, what, **options)
         return fault.call(f"${what.split()[0]}", act, Result(0, "", ""), "connection_lost")
 
-    delivery.run_on = ssh.run_on = over_ssh
+    delivery.run_on = ssh.run_on = host.run_on = over_ssh
     for client, names in CALLS.items():
         for name in names:
             setattr(client, name, functools.partialmethod(functools.partial(request, name, getattr(client, name))))

@@ -33,7 +33,7 @@ DIGEST = "verify digest: compare the data"
 FOLLOWED = {
     "triggers.md": ["elect", "Without a leader", "transfer-leader", "heartbeat", "snapshot", "purge-log"],
     "maintenance.md": [
-        *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
+        *("drain", "rolling-restart", "Patch the machines", "Add nodes", "Remove nodes"),
         *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade the operating system"),
     ],
     "upgrade.md": ["Upgrade node by node", "Finish", "The way back", "Older releases"],

@@ -10,6 +10,7 @@ from raftctl.actions import triggers
 from raftctl.actions.action import plan_for
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.perform import perform
+from raftctl.advice import COMMAND
 from raftctl.commands.completers import complete_nodes
 from raftctl.commands.member_addresses import advising_installation, ask_member
 from raftctl.commands.options import NodeArgument, option
@@ -18,12 +19,12 @@ from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import usage
 from raftctl.runbook.builtin.drain import Drain, DrainParams
 from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
-from raftctl.runbook.builtin.rolling_reboot import RollingReboot
+from raftctl.runbook.builtin.rolling_patch import PatchParams, RollingPatch
 from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart, restart_order
 from raftctl.runbook.drivers.selection import driver_name
 from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
-from raftctl.runbook.etcd.restart import EtcdRestart
+from raftctl.runbook.etcd.restart import EtcdPatch, EtcdRestart
 from raftctl.runbook.lock import current_run
 from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
@@ -32,8 +33,8 @@ from raftctl.session import Session
 _CATCH_UP_S: Final = 900.0
 _RESTART_S: Final = 120.0
 """The time limit for one node to start, replay its log and follow the leader."""
-_REBOOT_S: Final = 900.0
-"""The same limit for a node whose machine reboots first."""
+_PATCH_S: Final = 900.0
+"""The same limit for a node whose machine is patched, and the limit for its command and for its reboot."""
 
 
 @timeout_means(TIMEOUT_S, "Time limit for planning")
@@ -77,6 +78,14 @@ def rolling_restart(
     reboot: Annotated[
         bool, option("--reboot", "Reboot each machine with the driver ssh; --timeout then defaults to 15m.")
     ] = False,
+    while_stopped: Annotated[
+        str | None,
+        option(
+            "--while-stopped COMMAND",
+            "Run this shell command as root on each machine while its node is stopped, before any reboot. It needs the "
+            "driver ssh, and is ended after --timeout, which then defaults to 15m.",
+        ),
+    ] = None,
 ) -> None:
     """Restart all nodes one at a time, the leader last.
 
@@ -86,18 +95,23 @@ def rolling_restart(
     with reporting(session):
         nodes = [session.node_id(text) for text in only or []]
         is_etcd = session.settings.engine is Engine.ETCD
-        if reboot and driver not in {None, "ssh"}:
-            raise usage("--reboot needs the driver ssh", "leave out --driver, or reboot by hand with --driver manual")
+        if while_stopped is not None and while_stopped.strip() in {"", COMMAND}:
+            raise usage("--while-stopped needs the text of a command", "type it in quotes; the cluster does not store it")
+        patches = reboot or while_stopped is not None
+        if patches and driver not in {None, "ssh"}:
+            hint = "leave out --driver, or work on each machine by hand with only --driver manual"
+            raise usage(f"{'--reboot' if reboot else '--while-stopped'} needs the driver ssh", hint)
         order = restart_order(session.observe(), nodes)
-        drivers = {node: "ssh" if reboot else _restart_driver(session, node, driver) for node in order}
-        timeout_s = session.settings.timeout_s(_REBOOT_S) if reboot else session.timeout_s
-        params = RestartParams(only=nodes, drivers=drivers, timeout_s=timeout_s)
-        if is_etcd:
-            start(session, EtcdRestart(params))
-        elif reboot:
-            start(session, RollingReboot(params))
+        drivers = {node: _restart_driver(session, node, "ssh" if patches else driver) for node in order}
+        if patches:
+            limit_s = session.settings.timeout_s(_PATCH_S)
+            patch = PatchParams(
+                only=nodes, drivers=drivers, timeout_s=limit_s, reboot=reboot, while_stopped=while_stopped or ""
+            )
+            start(session, EtcdPatch(patch) if is_etcd else RollingPatch(patch))
         else:
-            start(session, RollingRestart(params))
+            params = RestartParams(only=nodes, drivers=drivers, timeout_s=session.timeout_s)
+            start(session, EtcdRestart(params) if is_etcd else RollingRestart(params))
 
 
 def _restart_driver(session: Session, node: int, typed_driver: str | None) -> str:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
@@ -65,11 +65,19 @@ class RestartState(State, kw_only=True):
         stops_writes: Whether the plan says that writes stop; None in a journal of version 0.3.
         engine_runs: The run of each node's engine before the restart. A node is entered once its restart has
             begun.
+        versions: The version of each node when the run was planned.
+        new_versions: The version with which each node has returned.
+        commands_run: The command of `--while-stopped` that has succeeded on each machine.
+        boot_ids: The boot id of each machine before its reboot.
     """
 
     order: list[int] = msgspec.field(default=[])
     stops_writes: bool | None = None
     engine_runs: dict[int, EngineRun] = msgspec.field(default={}, name="life_")
+    versions: dict[int, str] = msgspec.field(default={})
+    new_versions: dict[int, str] = msgspec.field(default={}, name="new_version_")
+    commands_run: dict[int, str] = msgspec.field(default={}, name="process_command_")
+    boot_ids: dict[int, str] = msgspec.field(default={}, name="boot_id_")
 
     def quorum_stays(self, observed: Observation, node: int) -> Finding:
         """Return the rule for stopping a node.
@@ -87,7 +95,7 @@ class RollingRestart(Runbook):
     """The runbook that restarts all nodes, or the chosen nodes."""
 
     name = "rolling-restart"
-    verb: ClassVar[str] = "restart"
+    verb = "restart"
     state: RestartState
 
     def __init__(self, params: RestartParams) -> None:
@@ -96,7 +104,10 @@ class RollingRestart(Runbook):
         self.role = "admin" if "http" in params.drivers.values() else "operate"
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the progress is sufficient)
-        return stopped_node_first(observed, progress, self.params.only)
+        return self._progress_to_keep(observed, progress)
+
+    def _progress_to_keep(self, observed: Observation, progress: RunProgress) -> RunProgress | None:
+        return _stopped_node_first(observed, progress, self.params.only)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (each step waits for it)
         return {"all-healthy"}
@@ -123,11 +134,12 @@ class RollingRestart(Runbook):
             hands_over = observed.leads(node) and len(observed.membership.voters) > 1
             return f"transfer leadership, then {restart}" if hands_over else restart
 
+        state.versions = {status.node_id: status.version for status in observed.of_members}
         return Plan(
             what=f"{self.verb} {node_list(state.order)} of cluster {observed.cluster}",
             findings=findings,
             steps=[sentence(node) for node in state.order],
-            notes=[*ended_drains(observed, state.order), *notes],
+            notes=[*self.remarks, *ended_drains(observed, state.order), *notes],
             tier=Tier.MODERATE,
             state=state,
         )
@@ -187,18 +199,44 @@ class RollingRestart(Runbook):
     def _restart(self, run: Run, *, node: int) -> str:
         """Restart a node, unless its engine has already been restarted, as it may have been before a resume."""
         status = status_if_answering(run.client, node)
-        if node not in self.state.engine_runs:
-            self.state.engine_runs[node] = run.client.status(node).engine_run  # this fails if the node does not answer
-            run.save()
-        old_engine_run = self.state.engine_runs[node]
-
+        old_engine_run = self._begin(run, node)
         if status is None or status.stopped:  # as after a crash of raftctl between the stop and the start
             self._stop_and_start(run, node)
         elif status.engine_run == old_engine_run:  # the usual case
             self._hand_over(run, node)
             self._stop_and_start(run, node)
+        return self._check_restarted(self._await_return(run, node), node, old_engine_run)
+
+    def _await_return(self, run: Run, node: int) -> Observation:
+        """Wait until the cluster is healthy, and remember the node's version."""
         observed = wait_until_healthy(run, self.params.timeout_s)
-        return self._check_restarted(observed, node, old_engine_run)
+        if (status := observed.status(node)) is not None:
+            self.state.new_versions[node] = status.version
+        return observed
+
+    def _begin(self, run: Run, node: int) -> EngineRun:
+        """Record that the restart of a node has begun, and return the run of its engine from before."""
+        if node not in self.state.engine_runs:
+            self.state.engine_runs[node] = run.client.status(node).engine_run  # this fails if the node does not answer
+            run.save()
+        return self.state.engine_runs[node]
+
+    def _stop(self, run: Run, node: int) -> None:
+        """Stop a node, whether or not it runs or leads."""
+        self._begin(run, node)
+        if is_up(run.client, node):
+            self._hand_over(run, node)
+        self._driver(run, node).stop()
+
+    def _start(self, run: Run, node: int) -> None:
+        self._driver(run, node).start()
+
+    def _host_of(self, run: Run, node: int) -> str:
+        """Return the host to which the driver `ssh` logs in."""
+        return run.host_of(node)
+
+    def _hosts_of_members(self, run: Run) -> list[str]:
+        return [run.host_of(member) for member in run.client.observe().membership.members]
 
     def _stop_and_start(self, run: Run, node: int) -> None:
         driver = self._driver(run, node)
@@ -227,22 +265,36 @@ class RollingRestart(Runbook):
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
         if node in self.state.engine_runs and not is_up(run.client, node):
-            self._driver(run, node).start()
+            self._start(run, node)
 
     def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
         return Advice("check that every node runs", Command("status"), run.how_to_continue(way_back=way_back))
 
     def receipt(self, run: Run) -> Facts:
-        order = self.state.order
-        return {"order": order, "restarted": [node for node in order if f"restart-{node}" in run.progress.done]}
+        state = self.state
+        restarted = [node for node in state.order if f"restart-{node}" in run.progress.done]
+        versions = [
+            {"node": node, "before": state.versions.get(node), "after": state.new_versions.get(node)} for node in restarted
+        ]
+        return {"order": state.order, "restarted": restarted, "versions": versions}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         nodes = node_list(data["restarted"])
         parts = [f"{self.verb.title()}ed {nodes} of cluster {data['cluster']}. All members have caught up."]
+        parts += _changed_versions(data.get("versions", []))
         with_http = [node for node in data["restarted"] if self.params.driver(node) == "http"]
         if with_http:
             parts.append(f"  reloaded:  node.toml of {node_list(with_http)} (the processes were not restarted)")
         return parts
+
+
+def _changed_versions(versions: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return a line of the receipt for each change of the version."""
+    nodes_by_change: dict[str, list[int]] = {}
+    for one in versions:
+        if one["before"] and one["after"] and one["before"] != one["after"]:
+            nodes_by_change.setdefault(f"from {one['before']} to {one['after']}", []).append(one["node"])
+    return [f"  version:   {change} on {node_list(nodes)}" for change, nodes in nodes_by_change.items()]
 
 
 def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
@@ -256,7 +308,7 @@ def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
     return sorted(members, key=sort_key)
 
 
-def stopped_node_first(observed: Observation, progress: RunProgress, only: Sequence[int]) -> RunProgress | None:
+def _stopped_node_first(observed: Observation, progress: RunProgress, only: Sequence[int]) -> RunProgress | None:
     """Return the progress for a run that first starts the node which an earlier run left stopped.
 
     The run then restarts all other nodes, because their settings may have changed since the earlier run. The

@@ -6,8 +6,10 @@ at the first member that does not return. Source: etcd's upgrade guides (one mem
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Final
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -22,10 +24,8 @@ from raftctl.client.etcd.messages import Location
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, NO_NODE, Observation
-from raftctl.runbook.builtin.rolling_restart import (
-    RollingRestart,
-    stopped_node_first,
-)
+from raftctl.runbook.builtin.rolling_patch import RollingPatch
+from raftctl.runbook.builtin.rolling_restart import RollingRestart
 from raftctl.runbook.etcd.driver import MemberDriver
 from raftctl.runbook.etcd.machine import EtcdRestartState, Machine, check_machines, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import Needs
@@ -38,6 +38,8 @@ from raftctl.text import counted
 
 _ONLY_RESTART: Final = Needs()
 """A restart neither wipes a member nor needs space on its disk."""
+_ROLLBACK_WAIT_S: Final = 120.0
+"""The longest wait for a member in a rollback, which cannot be interrupted."""
 
 
 class EtcdRestart(RollingRestart):
@@ -48,7 +50,7 @@ class EtcdRestart(RollingRestart):
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         """Take over from a run that left a member stopped. Return None if there is nothing to take over."""
-        inherited = stopped_node_first(observed, progress, self.params.only)
+        inherited = self._progress_to_keep(observed, progress)
         if inherited is None:
             return None
         state = state_of(inherited.facts, EtcdRestartState)
@@ -97,29 +99,43 @@ class EtcdRestart(RollingRestart):
             wait_until_healthy(run, self.params.timeout_s)
 
     def _restart(self, run: Run, *, node: int) -> str:
-        """Stop and start a member.
+        if node not in self.state.stopped:
+            self._stop(run, node)
+        self._start(run, node)
+        self._await_return(run, node)
+        return f"node {node} is running again and has caught up"
+
+    def _stop(self, run: Run, node: int) -> None:
+        """Stop a member, whether or not it runs or leads.
 
         The journal records `stopping` before the stop, so that a rollback knows that the member may be down. It
         records `stopped` afterwards, so that a resumed run does not stop the member again.
         """
         driver = self._member(run, node)
         state = self.state
-        if node not in state.stopped:
-            possible_successors = run.client.observe(full_timeout_for=ALL_NODES).up_without(node)
-            if possible_successors:
-                hand_over(run, node)
-            state.stopping[node] = True
-            run.save()
-            driver.stop(is_first=True)  # a first stop also watches that no other member goes down
-            state.stopped[node] = True
-            run.save()
-        driver.start()
-        wait_until_healthy(run, self.params.timeout_s)
-        return f"node {node} is running again and has caught up"
+        possible_successors = run.client.observe(full_timeout_for=ALL_NODES).up_without(node)
+        if possible_successors:
+            hand_over(run, node)
+        state.stopping[node] = True
+        state.stopped.pop(node, None)
+        run.save()
+        driver.stop(is_first=True)  # a first stop also watches that no other member goes down
+        state.stopped[node] = True
+        run.save()
+
+    def _start(self, run: Run, node: int) -> None:
+        self._member(run, node).start()
+
+    def _host_of(self, run: Run, node: int) -> str:
+        return self._member(run, node).machine.host
+
+    def _hosts_of_members(self, run: Run) -> list[str]:
+        members = run.session.etcd.listed_members().values()
+        return [urlsplit(member.peer_urls[0]).hostname or "" for member in members]
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
         """Start a member that this run may have left stopped, unless it answered with the wrong identity."""
-        driver = self._member(run, node)
+        driver = self._member(run, node, at_most_s=_ROLLBACK_WAIT_S)
         state = self.state
         # A member that listens is back only if its stop was observed. Otherwise it may be the old process, about to end.
         is_back = _is_restarted(run, node) or (node in state.stopped and driver.machine.listens())
@@ -129,9 +145,13 @@ class EtcdRestart(RollingRestart):
         elif node in state.stopping and not is_back:
             driver.start_as_before(state.initial_cluster)
 
-    def _member(self, run: Run, node: int) -> MemberDriver:
+    def _member(self, run: Run, node: int, at_most_s: float = math.inf) -> MemberDriver:
         machine = Machine.of(self.state, node, self.params.drivers[node], self.state.members[node])
-        return MemberDriver(run, self.state, machine, self.params.timeout_s, _ONLY_RESTART)
+        return MemberDriver(run, self.state, machine, min(self.params.timeout_s, at_most_s), _ONLY_RESTART)
+
+
+class EtcdPatch(RollingPatch, EtcdRestart):
+    """The steps of `RollingPatch`, with the rules and drivers of etcd."""
 
 
 def _is_restarted(run: Run, node: int) -> bool:

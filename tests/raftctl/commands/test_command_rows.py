@@ -30,7 +30,6 @@ UNSUPPORTED = {
     "etcd rejoin-node --blank": 2,
     "etcd member add --voter": 2,
     "etcd drain --undo": 2,
-    "etcd rolling-restart --reboot": 2,
     "etcd backup verify --record": 5,
     "etcd backup save --stale": 0,
     "etcd backup save --skip-damaged": 0,

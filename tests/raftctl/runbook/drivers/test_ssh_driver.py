@@ -1,9 +1,11 @@
-"""The driver `ssh`, and `rolling-restart --reboot`, on stand-ins for machines. The scripts for the machines really run."""
+"""The driver `ssh`, and the patching of machines, on stand-ins for them. The scripts for the machines really run."""
 
 from __future__ import annotations
 
+import fcntl
 import json
 import re
+import shlex
 from pathlib import Path
 
 import pytest
@@ -11,14 +13,14 @@ import pytest
 from raft_engine.storage.identity import Identity, encode_identity
 from raft_engine.types.replaced import ReplacedCluster
 from raftctl.errors import CtlError
-from raftctl.runbook.drivers import ssh
+from raftctl.runbook.drivers import host, ssh
 from raftctl.runbook.drivers.command import CommandDriver
 from raftctl.runbook.drivers.remote import run_on
 from raftctl.runbook.framework import Run
 from raftctl.runbook.journal import read_runs
 from tests.raftctl import fake_ssh
 from tests.raftctl.fake_cluster import REFUSED
-from tests.raftctl.killing import the_run
+from tests.raftctl.killing import dies, expire, the_run
 from tests.raftctl.maintenance_cluster import OperationsCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("clock")]
@@ -27,7 +29,7 @@ REBOOT = "rolling-restart --reboot --yes -o json"
 KILL_POINTS = 60
 """At least the number of points around the requests, logins and journal records of one reboot."""
 LOGIN = """export ROOT={root}
-set -- "$(printf %s "$*" | sed "s|/etc/raft|$ROOT|g; s|/proc/sys/kernel/random|$ROOT|g; s|/usr/local/bin/||g")"
+set -- "$(printf %s "$*" | sed "s|/etc/raft|$ROOT|g; s|/proc/sys/kernel/random|$ROOT|g; s|/var/log|$ROOT|g; s|/usr/local/bin/||g")"
 """
 
 
@@ -39,6 +41,7 @@ class Machines:
         self.delay, self.pending, self.events = 2, {}, []
         fake_ssh.program(root, "systemctl", 'echo "$1" > "$ROOT/asked"')
         fake_ssh.program(root, "raft-engine", "")
+        fake_ssh.program(root, "upgrade", 'echo upgrade > "$ROOT/asked"')
         for node in (1, 2, 3):
             (root / f"n{node}/data").mkdir(parents=True)
             (root / f"n{node}.sh").write_text(LOGIN.format(root=root / f"n{node}"))
@@ -67,6 +70,9 @@ class Machines:
             verb = (self.root / f"n{node}/asked").read_text().strip()
             if verb == "reboot":
                 self.pending.setdefault(node, self.delay)
+            elif verb == "upgrade":
+                self.events.append(f"upgrade {node}")
+                self.cluster.nodes[node]["version"] = "0.99.0"
             elif verb in {"stop", "start"}:
                 self.events.append(f"{verb} {node}")
                 getattr(self.cluster, f"_{verb}_raft")(node, {})
@@ -77,6 +83,7 @@ def machines(tmp_path, monkeypatch, cluster, killer):
     fake_ssh.install(tmp_path / "hosts", monkeypatch)
     made = Machines(tmp_path / "hosts", cluster, killer)
     monkeypatch.setattr(ssh, "run_on", made.run_on)
+    monkeypatch.setattr(host, "run_on", made.run_on)
     monkeypatch.setattr(Run, "host_of", lambda _run, node: f"n{node}")
     return made
 
@@ -234,6 +241,108 @@ def test_a_machine_with_several_nodes_is_not_rebooted(raftctl, machines, monkeyp
 
 def test_no_other_driver_reboots(raftctl):
     raftctl(f"{REBOOT} --driver http", code=2)
+
+
+class Quoted(str):
+    """A command line whose words are split as in a shell."""
+
+    __slots__ = ()
+
+    def split(self):
+        return shlex.split(self)
+
+
+def patch(command="upgrade", more=""):
+    return Quoted(f"rolling-restart --while-stopped {shlex.quote(command)} --yes -o json {more}")
+
+
+@pytest.mark.parametrize(("more", "verbs"), [("", "stop upgrade start"), ("--reboot", "stop upgrade stop boot start")])
+def test_the_command_runs_while_each_node_is_stopped(raftctl, machines, cluster, more, verbs):
+    before = cluster.nodes[1]["version"]
+    versions = raftctl(patch(more=more)).data["versions"]
+    assert (machines.events, cluster.sins) == ([f"{verb} {node}" for node in (2, 3, 1) for verb in verbs.split()], [])
+    assert versions == [{"node": node, "before": before, "after": "0.99.0"} for node in (2, 3, 1)]
+
+
+def test_the_result_names_a_changed_version(raftctl, machines):
+    assert "to 0.99.0 on node 2\n" in raftctl("rolling-restart --while-stopped upgrade --only 2 --yes").out
+    assert "version" not in raftctl("rolling-restart --while-stopped upgrade --only 2 --yes").out
+
+
+def test_a_node_that_the_command_has_started_is_stopped_before_the_reboot(raftctl, machines):
+    raftctl(patch("systemctl start", "--reboot --only 2"))
+    assert machines.events == ["stop 2", "start 2", "stop 2", "boot 2", "start 2"]
+
+
+@pytest.mark.parametrize(
+    ("command", "limit", "named"),
+    [("echo no mirror >&2; exit 255", "15m", "255: no mirror"), ("sleep 600", "1s", "was ended")],
+)
+def test_a_command_that_fails_or_hangs_ends_the_run_with_its_node_started(raftctl, machines, command, limit, named):
+    assert named in raftctl(patch(command, f"--reboot --timeout {limit}"), code=8).error["message"]
+    assert machines.events == ["stop 2", "start 2"]
+
+
+@pytest.mark.parametrize(("command", "code"), [("", 2), ("COMMAND", 2), ("echo 'open", 5)])
+def test_an_unusable_command_changes_nothing(raftctl, machines, command, code):
+    raftctl(patch(command), code=code)
+    assert machines.events == []
+
+
+def test_the_text_of_the_command_reaches_neither_the_cluster_nor_sudo(raftctl, machines, cluster):
+    sent = []
+    cluster.hooks.append(lambda request: sent.append((request.headers.raw, request.content)))
+    fake_ssh.program(machines.root, "sudo", f'echo "$*" >> "$ROOT/sudo.log"\n{fake_ssh.SUDO}')
+    line = patch("PASSWORD=hunter2 upgrade")
+    assert "hunter2" in raftctl(line, "--dry-run").out
+    raftctl(line)
+    assert "--while-stopped COMMAND" in str(sent)
+    assert "hunter2" not in str(sent) + (machines.root / "n2/sudo.log").read_text()
+
+
+@pytest.mark.parametrize("verb", ["resume", "abort"])
+def test_nothing_is_started_or_rebooted_while_the_command_of_a_killed_run_goes_on(
+    raftctl, machines, killer, monkeypatch, verb
+):
+    monkeypatch.setattr(host, "_AWAIT", host._AWAIT.replace('"$1"', "0"))  # the machines have a real clock
+    assert killer.kills(patch(more="--reboot --only 2"), "after command of node 2")
+    with (machines.root / "n2/raftctl-command.log").open() as log:
+        fcntl.flock(log, fcntl.LOCK_EX)
+        killer.go_on(verb, code=9)
+    assert machines.events == ["stop 2", "upgrade 2"]
+    killer.go_on(verb)
+    assert machines.events[-1] == "start 2"
+
+
+def test_no_run_begins_beside_the_command_of_another(raftctl, machines):
+    with (machines.root / "n3/raftctl-command.log").open("w") as log:
+        fcntl.flock(log, fcntl.LOCK_EX)
+        assert raftctl(patch(), code=5).error["rule_ids"] == ["tools-work"]
+
+
+def test_a_daemon_of_the_command_is_not_awaited(raftctl, machines):
+    with (machines.root / "n2/daemon").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        raftctl(patch('flock "$ROOT/daemon" true &', "--only 2"))
+        raftctl(patch(more="--only 2"))
+
+
+@pytest.mark.parametrize(("again", "upgraded"), [("upgrade", [2, 3, 1]), ("upgrade # another", [2, 3, 3, 2, 1])])
+def test_a_repetition_keeps_the_progress_only_of_the_same_command(raftctl, machines, killer, again, upgraded):
+    assert killer.kills(patch(), "before start of node 3")
+    killer.again()
+    raftctl(patch(again))
+    assert [event for event in machines.events if event.startswith("upgrade")] == [f"upgrade {node}" for node in upgraded]
+
+
+def test_another_machine_runs_its_own_command_everywhere(raftctl, machines, cluster, killer):
+    assert dies(killer, patch("true", "--reboot"), "after reboot of node 3")
+    expire(cluster)
+    assert "--while-stopped COMMAND --reboot" in raftctl("doctor", code=10).out
+    machines.events.clear()
+    raftctl(patch(more="--reboot"))
+    for node in (1, 2, 3):
+        assert f"boot {node}" in machines.events[machines.events.index(f"upgrade {node}") :]
 
 
 def test_a_failed_start_is_reported_with_the_nodes_own_error(raftctl, machines):
