@@ -514,7 +514,8 @@ def main() -> int:
         else:
             points = [Case(*line.split()) for line in re.findall(r"(?m)^point (.+)", log)]
             if not points:
-                pairs = [pair for pair in DRIVEN if " ".join(pair).startswith((*options.only,))] or DRIVEN
+                runs = (*(" ".join(text.split()[:2]) for text in options.only),)
+                pairs = [pair for pair in DRIVEN if " ".join(pair).startswith(runs)] or DRIVEN
                 points = [*itertools.chain(*pool.map(lambda pair: _in_a_folder(points_of, *pair), pairs))]
                 sys.stdout.write("".join(f"point {' '.join(point[:4])}\n" for point in points))
             generator, rest = random.Random(options.seed), [*itertools.product(MEANWHILE, THEN)]

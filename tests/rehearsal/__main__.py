@@ -23,6 +23,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("events", nargs="*", metavar="EVENT", help=f"default: all of {', '.join(EVENTS)}")
     parser.add_argument("--package", type=Path, metavar="WHEEL", help="deploy this wheel instead of one of this clone")
     parser.add_argument("--megabytes", type=int, default=200, metavar="N", help="the size of the data (default: 200)")
+    parser.add_argument("--etcd", choices=("3.4", "3.5"), default="3.4", help="the version of etcd (default: Debian's 3.4)")
     parser.add_argument("--calm", action="store_true", help="lengthen the election timeouts, for a busy machine")
     parser.add_argument("--timed", action="store_true", help="fail if writes pause for too long, for a quiet machine")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
@@ -56,7 +57,12 @@ def rehearse_each_cluster(options: argparse.Namespace) -> int:
     chosen = options.events or list(EVENTS)
     if NEED_LAST_RELEASE.intersection(chosen):
         collect_released_wheels()
-    settings = [f"--megabytes={options.megabytes}", *["--calm"] * options.calm, *["--timed"] * options.timed]
+    settings = [
+        f"--megabytes={options.megabytes}",
+        f"--etcd={options.etcd}",
+        *["--calm"] * options.calm,
+        *["--timed"] * options.timed,
+    ]
     for part in by_cluster(chosen):
         if code := sandbox.run_inside(sys.executable, "-m", "tests.rehearsal", "--inside", *settings, *part):
             return code
@@ -71,7 +77,9 @@ def main(arguments: list[str]) -> int:
         signal.signal(number, signal.default_int_handler)
     try:
         if options.inside:
-            rehearse(options.events, megabytes=options.megabytes, is_calm=options.calm, is_timed=options.timed)
+            rehearse(
+                options.events, megabytes=options.megabytes, is_calm=options.calm, is_timed=options.timed, etcd=options.etcd
+            )
             return 0
         with sandbox.prepared():
             build_image()

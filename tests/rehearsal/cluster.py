@@ -64,6 +64,9 @@ class Cluster:
     def read_services(self) -> dict[int, Service]:
         return {node: Service.on(host, self.unit) for node, host in self.hosts.items()}
 
+    def boots(self) -> set[str]:
+        return {host.run("cat", "/proc/sys/kernel/random/boot_id") for host in self.hosts.values()}
+
     def expect_restart(self, *nodes: int) -> None:
         """Announce that the present event starts the services of these nodes anew."""
         for node in nodes:

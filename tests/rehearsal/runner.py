@@ -18,7 +18,8 @@ A second cluster begins on the last release, and is upgraded, downgraded and upg
 by hand, and adopted. A fourth serves an application's watches, expiring keys and locks, also through
 HAProxy. A fifth has small disks, which an application fills. A sixth grows to five voters, and is recovered from two.
 The last is Debian's etcd service, which is rebuilt, restarted and restored
-under the same clients and a watcher, and again with each other layout of its unit.
+under the same clients and a watcher, and again with each other layout of its unit. It is also rebuilt through a TCP
+balancer, restored after growing through learners, and patched to a newer version.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its
 retries. It marks a pause beyond `PAUSES_MAX_S`, which fails the event only with `--timed`. The column "depot" has that
@@ -43,6 +44,7 @@ from __future__ import annotations
 import shutil
 import time
 from contextlib import nullcontext
+from functools import partial
 from typing import Final
 
 from tests.rehearsal.checks import problems_of
@@ -61,10 +63,10 @@ LOGS: Final = ROOT / "build/rehearsal"
 ROW: Final = "{:<18}{:>8}{:>8}{:>15}{:>17}{:>7}  {}"
 
 
-def rehearse(events: list[str], *, megabytes: int, is_calm: bool, is_timed: bool) -> None:
+def rehearse(events: list[str], *, megabytes: int, is_calm: bool, is_timed: bool, etcd: str) -> None:
     """Stop at the first event that fails, because the later ones need a healthy cluster."""
     if events[0] in ETCD_EVENTS:
-        logs, form, kind = LOGS / "etcd", deploy_etcd, EtcdCluster
+        logs, form, kind = LOGS / "etcd", partial(deploy_etcd, version=etcd), EtcdCluster
     elif events[0] in OWN_CLUSTERS:
         logs, form, kind = LOGS / events[0], OWN_CLUSTERS[events[0]], Cluster
     else:

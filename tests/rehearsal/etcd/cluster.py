@@ -53,4 +53,9 @@ class EtcdCluster(Cluster):
 
     def status(self, node: int) -> Any:
         status = retry(lambda: self.store().ask(self.hosts[node].address, "maintenance/status"))
-        return {**status["header"], "term": int(status["raftTerm"]), "leader": status.get("leader")}
+        return {
+            **status["header"],
+            "term": int(status["raftTerm"]),
+            "leader": status.get("leader"),
+            "version": status["version"],
+        }

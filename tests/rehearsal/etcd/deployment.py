@@ -9,7 +9,7 @@ from typing import Final
 from tests.rehearsal.deployment import accept_host_key, install_raftctl
 from tests.rehearsal.etcd.layouts import variables
 from tests.rehearsal.hosts import DATA, Host
-from tests.rehearsal.names import with_names
+from tests.rehearsal.names import name_and_ipv4, with_names
 from tests.rehearsal.programs import require, wait_until
 from tests.rehearsal.shell import Shell
 from tests.rehearsal.wheels import ROOT, WHEELS
@@ -17,6 +17,7 @@ from tests.samples import commands, sections
 
 ETCDUTL: Final = ROOT / ".tools/etcd-3.5/etcdutl"
 """Debian 12 has no etcdutl."""
+ETCD_3_5: Final = ETCDUTL.with_name("etcd")
 NEW_CERTIFICATE: Final = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 365"
 
 
@@ -25,7 +26,7 @@ def documented(section: str) -> list[str]:
     return [line for line in commands(sections("etcd.md")[section]) if line.startswith("raftctl ")]
 
 
-def deploy_etcd(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
+def deploy_etcd(operator: Shell, hosts: dict[int, Host], *, is_calm: bool, version: str) -> float:
     """Form the cluster `cp` of the members cp1 to cp3, and return how many seconds that took."""
     require(ETCDUTL.exists(), f"{ETCDUTL} is missing\nhint: sh scripts/install_etcd.sh")
     install_raftctl(operator, WHEELS)
@@ -35,7 +36,9 @@ def deploy_etcd(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> fl
     _issue(operator, "client", "DNS:desk")
     for node, host in hosts.items():
         accept_host_key(operator, host)
-        _issue(operator, "member", f"DNS:{host.address}")
+        _issue(operator, "member", f"DNS:{host.address},DNS:{name_and_ipv4('balancer')[0]}")
+        if version == "3.5":
+            shutil.copy(ETCD_3_5, host.path("/usr/bin/etcd"))
         host.path("/etc/etcd").mkdir()
         for name in ("ca.crt", "member.crt", "member.key"):
             shutil.copy(operator.home / name, host.path("/etc/etcd"))

@@ -56,8 +56,11 @@ ETCD_EVENTS: Final = {
     "etcd-lost-disk": etcd.lost_disk,
     "etcd-restart": etcd.restart,
     "etcd-restore": etcd.restore,
+    "etcd-balancer": etcd.through_a_balancer,
     "etcd-empty-boot": etcd_layouts.reboot_while_empty,
     **{f"etcd-{name}": partial(etcd_layouts.operate, name) for name in LAYOUTS},
+    "etcd-learners": etcd_layouts.restore_after_learners,
+    "etcd-patch": etcd.patch_night,  # last, because it changes the version
 }
 """These events share a cluster of etcd, and run last."""
 EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {

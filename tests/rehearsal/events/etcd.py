@@ -9,13 +9,23 @@ from typing import Final
 
 from tests.rehearsal.clients import THINK_TIME_S
 from tests.rehearsal.etcd.cluster import EtcdCluster
-from tests.rehearsal.etcd.deployment import documented
+from tests.rehearsal.etcd.deployment import ETCD_3_5, documented
 from tests.rehearsal.etcd.watcher import WATCHED
-from tests.rehearsal.programs import require, wait_until
+from tests.rehearsal.names import NamedHost
+from tests.rehearsal.programs import require, run, wait_until
 
 NODE: Final = 1
 """The member that the guide rebuilds."""
 REVISION_BUMP: Final = 1_000_000_000
+_HAPROXY: Final = """\
+listen etcd
+    mode tcp
+    bind :::2379 v4v6
+    balance roundrobin
+    timeout connect 2s
+    timeout client 1h
+    timeout server 1h
+"""
 
 
 def wrong_host(cluster: EtcdCluster) -> str:
@@ -50,6 +60,20 @@ def lost_disk(cluster: EtcdCluster) -> str:
     return "rebuilt a dead member"
 
 
+def through_a_balancer(cluster: EtcdCluster) -> str:
+    """The context's only endpoint passes each connection to another member."""
+    balancer, old_id = NamedHost("balancer"), cluster.status(NODE)["member_id"]
+    servers = "".join(f"    server {host.name} {host.ipv4}:2379 check\n" for host in cluster.hosts.values())
+    balancer.path("/etc/haproxy/haproxy.cfg").write_text(_HAPROXY + servers)
+    balancer.run("systemctl", "start", "haproxy")
+    cluster.expect_restart(NODE)
+    for line in (*documented("Connect"), *documented("Rebuild a member")):
+        cluster.operator.type(f"RAFTCTL_CONFIG=balanced.toml {line.replace('10.0.0.1', balancer.address)}")
+    require(cluster.status(NODE)["member_id"] != old_id, f"node {NODE} runs under its old id")
+    balancer.power_off()
+    return "rebuilt through HAProxy"
+
+
 def rebuild(cluster: EtcdCluster, old_id: str) -> None:
     cluster.expect_restart(NODE)
     _type(cluster, "Rebuild a member")
@@ -63,6 +87,27 @@ def restart(cluster: EtcdCluster) -> str:
     after = {service.invocation for service in cluster.read_services().values()}
     require(before.isdisjoint(after), "a member was not restarted")
     return "restarted every member"
+
+
+def patch_night(cluster: EtcdCluster) -> str:
+    """One command installs etcd 3.5 and reboots. If that version runs already, a copy with the next number replaces it."""
+    old, new, program = cluster.status(NODE)["version"], run(ETCD_3_5, "--version").split()[2], ETCD_3_5.read_bytes()
+    if new == old:
+        new = f"{old[:-1]}{(int(old[-1]) + 1) % 10}"
+        program = program.replace(old.encode(), new.encode())
+    for host in cluster.hosts.values():
+        host.path("/opt/etcd").write_bytes(program)
+    boots = cluster.boots()
+    cluster.expect_restart(*cluster.hosts)
+    # Like Debian's packages, the command starts the service.
+    command = "! systemctl is-active etcd && install /opt/etcd /usr/bin/etcd && systemctl start etcd"
+    result = cluster.operator.type(f"raftctl rolling-restart --while-stopped '{command}' --reboot --yes")
+    require(boots.isdisjoint(cluster.boots()), "a machine has not booted again")
+    require({cluster.status(node)["version"] for node in cluster.hosts} == {new}, f"a member does not run {new}")
+    require(f"from {old} to {new}" in result, f"the result does not name the versions:\n{result}")
+    history = cluster.operator.type("raftctl history -o json")
+    require("--while-stopped COMMAND" in history and "/opt/etcd" not in history, f"the history is wrong:\n{history}")
+    return f"from {old} to {new}"
 
 
 def restore(cluster: EtcdCluster) -> str:

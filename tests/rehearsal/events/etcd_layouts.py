@@ -1,4 +1,4 @@
-"""A restart, a restore and a rebuild on each layout of etcd's unit."""
+"""A restart, a restore and a rebuild on each layout of etcd's unit, and other events that set its options."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from typing import Final
 
 from tests.rehearsal.etcd.cluster import EtcdCluster
 from tests.rehearsal.etcd.deployment import documented, options_of
-from tests.rehearsal.etcd.layouts import LAYOUTS, Layout
+from tests.rehearsal.etcd.layouts import DATA_DIR, LAYOUTS, Layout
 from tests.rehearsal.events.etcd import NODE, rebuild, restart, restore
 from tests.rehearsal.hosts import Host
 from tests.rehearsal.programs import require, wait_until
+from tests.rehearsal.store import retry
 
 _CONFIGURATION: Final = ("/etc", "/usr/lib/systemd/system", "/run/systemd/system")
 
@@ -48,6 +49,28 @@ def reboot_while_empty(cluster: EtcdCluster) -> str:
     cluster.operator.type(re.findall(r"raftctl.* runs resume \S+", printed)[0] + " --yes --confirm cp")
     require(cluster.status(NODE)["member_id"] != old_id, f"node {NODE} runs under its old id")
     return "the empty member stayed out"
+
+
+def restore_after_learners(cluster: EtcdCluster) -> str:
+    """Two members join anew as learners. A snapshot of some versions of etcd 3.5 still calls them learners when they vote."""
+    operator, layout = cluster.operator, LAYOUTS["debian"]
+    _install(cluster, layout)
+    for node in (2, 3):
+        host = cluster.hosts[node]
+        options = options_of(node, cluster.hosts, is_calm=cluster.is_calm) | {"initial-cluster-state": "existing"}
+        operator.type(f"raftctl trigger transfer-leader --to {NODE} --yes")
+        host.run("systemctl", "stop", "etcd")
+        operator.type(f"raftctl member remove cp{node} --yes --confirm cp")
+        host.run("rm", "-r", f"{DATA_DIR}/member")
+        operator.type(f"raftctl member add cp{node}={options['initial-advertise-peer-urls']} --yes")
+        layout.install(host, options)
+        operator.type(f"raftctl member promote cp{node} --yes")
+        cluster.wait_until_healthy()
+    restore(cluster)
+    members = retry(lambda: cluster.store().ask(cluster.hosts[NODE].address, "cluster/member/list"))["members"]
+    voters = sorted(member["name"] for member in members if not member.get("isLearner"))
+    require(voters == ["cp1", "cp2", "cp3"], f"the voters are {voters}")
+    return "restored three voters"
 
 
 def _state(host: Host) -> str:

@@ -15,10 +15,13 @@ from tests.rehearsal.programs import require, wait_until
 
 
 def reboot(cluster: Cluster) -> str:
-    before = _boots(cluster)
+    before = cluster.boots()
     cluster.expect_restart(*cluster.hosts)
-    cluster.operator.type("raftctl rolling-restart --reboot --yes")
-    require(before.isdisjoint(_boots(cluster)), "a machine has not booted again")
+    cluster.operator.type(
+        "raftctl rolling-restart --while-stopped '! systemctl is-active raft-engine && touch /patched' --reboot --yes"
+    )
+    require(before.isdisjoint(cluster.boots()), "a machine has not booted again")
+    require(all(host.path("/patched").exists() for host in cluster.hosts.values()), "a machine has not run the command")
     return f"{len(before)} machines booted"
 
 
@@ -82,7 +85,3 @@ def remove(cluster: Cluster) -> str:
     host.power_off()
     operator.type(f"{APPLY} --backups-on 1 --repairs-on 1")
     return f"node {node} no longer serves"
-
-
-def _boots(cluster: Cluster) -> set[str]:
-    return {host.run("cat", "/proc/sys/kernel/random/boot_id") for host in cluster.hosts.values()}
