@@ -60,6 +60,7 @@ from raft_engine.recipes.definition.calls import (
 )
 from raft_engine.recipes.definition.copies import detached
 from raft_engine.recipes.definition.defaultdicts import defaultdicts_of, insertions_undone
+from raft_engine.recipes.definition.reach import note_definition
 from raft_engine.recipes.definition.styles import styled
 from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.member import MemberClient, RemoteCalls
@@ -181,6 +182,7 @@ class Replicated(ServedMachine):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         check_definition(cls, Replicated)
+        note_definition(cls)
         members = [value for base in reversed(cls.__mro__) for value in vars(base).values()]
         cls._raft_commands = {value.name: value for value in members if isinstance(value, Command)}
         cls._raft_queries = {value.name: value for value in members if isinstance(value, Query)}
