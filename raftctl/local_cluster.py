@@ -19,7 +19,7 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -528,12 +528,12 @@ def listens(pid: int, port: int) -> bool:
     return pid in pids_listening_at(port)
 
 
-def pids_listening_at(port: int) -> list[int]:
-    """Return the processes that listen at a port. Those of other users are visible only to root."""
+def pids_listening_at(port: int, ips: Collection[str] | None = None) -> list[int]:
+    """Return the processes that listen at a port, on one of `ips` if given. Only root sees those of other users."""
     import psutil  # noqa: PLC0415 (only local processes need it)
 
-    listening = [one for one in psutil.net_connections("tcp") if one.status == psutil.CONN_LISTEN]
-    return [one.pid for one in listening if one.pid and one.laddr and one.laddr.port == port]
+    listening = [(one.pid, one.laddr) for one in psutil.net_connections("tcp") if one.status == psutil.CONN_LISTEN]
+    return [pid for pid, at in listening if pid and at and at.port == port and (ips is None or at.ip in ips)]
 
 
 def _remove(path: Path) -> list[str]:

@@ -61,6 +61,7 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
         metrics: The metrics of each member that serves them, by node.
         metrics_error: Why a member has sent no metrics.
         peer_urls: The peer URL of each member that answers, by node.
+        ambiguous_urls: The advertised client URLs that do not identify their member, by node.
         own_options: The options in this machine's static pod, if the context names its manifest.
         hashes: The hash of each voter that was compared, by node.
         hashes_error: Why voters that answer were not compared.
@@ -74,6 +75,7 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
     certificates: list[CertificateInUse] = []
     metrics_error: str = ""
     peer_urls: dict[int, PeerUrl] = {}
+    ambiguous_urls: dict[int, list[str]] = {}
     own_options: dict[str, str] = {}
     hashes: dict[int, str] = {}
     hashes_error: str = ""

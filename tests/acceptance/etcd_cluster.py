@@ -55,8 +55,8 @@ stop) while runs "$2"; do kill -9 "$(cat "$2.pid")" 2>/dev/null; sleep 0.02; don
 wipe) rm -rf "$2" ;;
 start)
   ! runs "$2" || exit 0
-  read -r client peer < "$2.urls"
-  {program} --name "$2" --data-dir {folder}/"$2" --listen-client-urls "$client" --advertise-client-urls "$client" \\
+  read -r client peer advertised < "$2.urls"
+  {program} --name "$2" --data-dir {folder}/"$2" --listen-client-urls "$client" --advertise-client-urls "${{advertised:-$client}}" \\
     --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \\
     --initial-cluster "$3" --initial-cluster-state existing >> "$2.log" 2>&1 &
   echo $! > "$2.pid" ;;
@@ -174,7 +174,7 @@ class EtcdCluster:
         script.write_text(_SCRIPT.format(folder=self.folder, program=self.program), "utf-8")
         for number, process in self.running.items():
             (self.folder / f"m{number}.pid").write_text(f"{process.pid}\n", "utf-8")
-            urls = f"{self.clients[number]} {self.peers[number]}"
+            urls = f"{self.clients[number]} {self.peers[number]} {self.urls_of(number)['advertise-client-urls']}"
             (self.folder / f"m{number}.urls").write_text(urls, "utf-8")
         self.add_commands({verb: f"sh {script} {verb} {{name}}" for verb in ("stop", "wipe", "start")})
 

@@ -17,8 +17,10 @@ pytestmark = [needs_etcd, needs_etcdctl, pytest.mark.full]
 def behind(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[EtcdCluster, list[EtcdProxy]]]:
     """Three members that raftctl reaches through proxies."""
     with EtcdCluster(tmp_path_factory.mktemp("etcd")) as cluster, ExitStack() as stack:
-        cluster.start()
         proxies = [stack.enter_context(EtcdProxy(url)) for url in cluster.clients.values()]
+        listening = cluster.urls_of
+        cluster.urls_of = lambda number: listening(number) | {"advertise-client-urls": proxies[number - 1].url}
+        cluster.start()
         endpoints = [word for proxy in proxies for word in ("-e", proxy.url)]
         cluster.done("context", "add", "cp", "--engine", "etcd", *endpoints)
         cluster.wait_for_health()

@@ -51,6 +51,7 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
         metrics_error=metrics_errors[0] if metrics_errors else "",
         certificates=_served_certificates(session, client, observed),
         peer_urls=peer_urls,
+        ambiguous_urls=client.ambiguous_urls(),
         own_options=_own_options(session),
         hashes=hashes,
         hashes_error=hashes_error,

@@ -213,6 +213,15 @@ def _judge_peer_url(status: NodeStatus, peer: PeerUrl, in_manifest: str | None, 
     return Diagnosis(Severity.INFO, printable(evidence), fix.under("unless a firewall is the cause"), node=status.node_id)
 
 
+def _client_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
+    by_node = facts.etcd.ambiguous_urls
+    for url in sorted({url for urls in by_node.values() for url in urls}):
+        nodes = sorted(node for node, urls in by_node.items() if url in urls)
+        evidence = f"{node_list(nodes, 'advertises', 'advertise')} the client URL {url}, which does not identify one member"
+        fix = "give each member a URL of its own with --advertise-client-urls, if it has none"
+        yield Diagnosis(Severity.INFO, printable(evidence), fix)
+
+
 def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report a manifest that still starts a new cluster of one member, although the cluster has grown."""
     manifest_options = facts.etcd.own_options
@@ -387,6 +396,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "versions": _versions,
     "members": _members,
     "peer-urls": _peer_urls,
+    "client-urls": _client_urls,
     "first-member": _first_member,
     "own-certificates": _own_certificates,
     "certificates": _certificates,

@@ -25,9 +25,10 @@ from raftctl.checks.leader_fitness import best_successor
 from raftctl.client.etcd import messages
 from raftctl.client.etcd.alarms import ALARM_NAMES, node_and_code
 from raftctl.client.etcd.channel import Channels
+from raftctl.client.etcd.client_urls import ambiguous_urls
 from raftctl.client.etcd.messages import Location, Member, Status, hash_of, header_of, members_of, status_of
 from raftctl.client.etcd.naming import for_unstarted, initial_cluster_of, options_to_join
-from raftctl.client.etcd.polling import Poller
+from raftctl.client.etcd.polling import TO_NAME_MEMBER, Poller
 from raftctl.client.etcd.protobuf import blobs, decode, encode
 from raftctl.client.etcd.usage import usage_of
 from raftctl.client.links import with_links
@@ -140,9 +141,14 @@ class EtcdClient:
         self.observe(full_timeout_for=ALL_NODES)
 
     def listed_members(self) -> dict[int, Member]:
-        """Return the members by number, as they were last listed. No quorum is needed."""
+        """Return the members by number, as they were last listed, with the URLs that lead to each. No quorum is needed."""
         poller = self._poller
         return {node: msgspec.structs.replace(one, client_urls=poller.urls_of(one)) for node, one in poller.members.items()}
+
+    def ambiguous_urls(self) -> dict[int, list[str]]:
+        """Return the advertised URLs that do not identify their member, for each member that has any."""
+        members = self._poller.members
+        return {node: urls for node, one in members.items() if (urls := ambiguous_urls(one, members.values()))}
 
     def status(self, node: int) -> NodeStatus:
         observed = self.observe(full_timeout_for=(node,))
@@ -234,7 +240,13 @@ class EtcdClient:
         return {}
 
     def metrics(self, node: int) -> Metrics | None:
-        return self._channels.metrics(self._poller.urls[node], self._poll_timeout_s)
+        """Return the metrics of a member. They need a connection of their own, which a balancer may send elsewhere."""
+        url = self._poller.url_of(node)
+        metrics = self._channels.metrics(url, self._poll_timeout_s)
+        member = self._poller.members.get(node)
+        if metrics and member and f"{member.id:x}" in (metrics.active_peers or ()):  # no member is its own peer
+            raise CtlError("other_node", f"{url} leads to several members", hint=TO_NAME_MEMBER)
+        return metrics
 
     def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
         unreached = {}
@@ -251,10 +263,7 @@ class EtcdClient:
         """Poll the member, and yield what changed."""
         previous: _Watched | None = None
         while True:
-            url = self._poller.urls.get(node)
-            if url is None:
-                raise CtlError("unreachable", f"node {node} does not answer")
-            reported = self._status_at(url)
+            reported = self._status_at(self._poller.url_of(node))
             alarms = frozenset(name.lower() for member, name in reported.alarms if member == reported.header.member)
             current = _Watched(reported.state, reported.term, self._poller.numbers.get(reported.leader), alarms)
             if previous is None:
@@ -338,13 +347,15 @@ class EtcdClient:
         """Return the name, the id and the URLs of a member as last listed.
 
         Raises:
-            CtlError: `refused` if the member has never started.
+            CtlError: `refused` if the member has never started, or no URL is known to lead to it.
         """
         member = self._poller.members[node]
         if not member.name:
             raise CtlError("refused", f"node {node} has never started", hint=for_unstarted(node, member))
-        client_url = self._poller.urls.get(node) or self._poller.urls_of(member)[0]
-        return Location(member.name, f"{member.id:x}", member.peer_urls[0], client_url)
+        member = self.listed_members()[node]
+        if not member.client_urls:
+            raise CtlError("refused", f"node {node} advertises no client URL of its own", hint=TO_NAME_MEMBER)
+        return Location.of(member)
 
     def is_silent(self, url: str) -> bool:
         reply = or_error(self._status_at, url)
@@ -528,7 +539,7 @@ class EtcdClient:
             raise CtlError("refused", message, hint=see("doctor"), rule_ids=["all-caught-up"])
 
     def _rewrite_database(self, node: int) -> None:
-        url = self._poller.urls[node]
+        url = self._poller.url_of(node)
         try:
             self._channels.change(url, "Maintenance/Defragment", within_s=_REWRITE_S)
         except CtlError as error:
@@ -573,7 +584,7 @@ class EtcdClient:
         """
         request = messages.lease_request(ttl_s=1)
         for node in self._voters_with_leader():
-            self._channels.change(self._poller.urls[node], "Lease/LeaseGrant", request, within_s=self._call_s)
+            self._channels.change(self._poller.url_of(node), "Lease/LeaseGrant", request, within_s=self._call_s)
         observed = await_last_entry(self.observe(), self.observe)
         if too_large := files_over_quota(observed):
             raise CtlError("writes_refused", "; ".join(too_large.values()), hint=see("doctor"))
@@ -608,7 +619,7 @@ class EtcdClient:
     def snapshot_pieces(self, node: int) -> Iterator[bytes]:
         """Yield the snapshot of a member: the database, followed by the database's SHA-256."""
         self._status(node)  # raises if another member answers at this URL
-        for message in self._channels.stream(self._poller.urls[node], "Maintenance/Snapshot", within_s=_REWRITE_S * 6):
+        for message in self._channels.stream(self._poller.url_of(node), "Maintenance/Snapshot", within_s=_REWRITE_S * 6):
             yield from blobs(decode(message), 3)
 
     # -- one call ----------------------------------------------------------------------------------
@@ -638,10 +649,10 @@ class EtcdClient:
             raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
 
     def _read_from_leader(self, method: str, request: bytes = b"") -> bytes:
-        return self._channels.read(self._poller.urls[self._leader().node_id], method, request, within_s=self._call_s)
+        return self._channels.read(self._poller.url_of(self._leader().node_id), method, request, within_s=self._call_s)
 
     def _change(self, method: str, request: bytes, wait_s: float = 0.0) -> bytes:
-        url = self._poller.urls[self._leader().node_id]
+        url = self._poller.url_of(self._leader().node_id)
         return self._channels.change(url, method, request, within_s=max(wait_s, self._call_s))
 
     def _ask(self, node: int, method: str, request: bytes = b"", within_s: float | None = None) -> bytes:
@@ -650,7 +661,7 @@ class EtcdClient:
         Raises:
             CtlError: `other_node` if a different member has replied.
         """
-        url = self._poller.urls[node]
+        url = self._poller.url_of(node)
         reply = self._channels.read(url, method, request, within_s=self._call_s if within_s is None else within_s)
         member = header_of(reply).member
         if member and self._poller.numbers.get(member) != node:

@@ -5,8 +5,9 @@ the follower's own applied index.
 
 A member has two keys: etcd's own `id`, and the node number that `Numbering` gives it.
 
-A poll asks the endpoints, takes the newest member list from their replies, and asks the remaining members. The
-observation has a *row* (`NodeReport`) for each member, whether it answers or not. Three kinds of reply become errors:
+A poll asks the endpoints, takes the newest member list from their replies, and asks each member at its own URL
+(see `client_urls.py`). If that fails, an endpoint that has answered for the member takes its place.
+The observation has a *row* (`NodeReport`) for each member, whether it answers or not. Three kinds of reply become errors:
 
 - A *foreign* reply has the id of another cluster.
 - A *split-off* member has started empty, and leads a cluster of its own. It has the expected ids all the same,
@@ -29,15 +30,16 @@ from raftctl.advice import Advice, Command, Hint
 from raftctl.client.etcd import sightings
 from raftctl.client.etcd.alarms import alarms_of
 from raftctl.client.etcd.channel import Channels
+from raftctl.client.etcd.client_urls import ambiguous_urls, better_than_endpoint, on_machine_of, own_urls
 from raftctl.client.etcd.identity import Identity
-from raftctl.client.etcd.messages import Member, Status, header_of, members_of, status_of
+from raftctl.client.etcd.messages import Member, Status, members_of, status_of
 from raftctl.client.etcd.naming import for_unstarted
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.parallel import ask_each
 from raftctl.cluster import models
 from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
-from raftctl.config.endpoint_url import has_loopback_host, host_and_port
+from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError
 
 _REPORTED: Final = (
@@ -60,18 +62,20 @@ _REPORTED: Final = (
 )
 """The fields of a node's status that have a meaning on etcd."""
 _LOGIN_ERRORS: Final = frozenset({"no_leader", "unauthorized", "forbidden"})
+TO_NAME_MEMBER: Final = Advice(
+    "add its address to the endpoints", "or give it a URL of its own with --advertise-client-urls"
+)
 _RESTORED_APART: Final = (
     "if the members were restored one by one, each is a cluster of its own: restore all of them from one snapshot"
 )
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """The reply of the member at `url`. `is_balancer` is true if two members have answered at that URL."""
+    """The reply of the member at `url`."""
 
     url: str
     status: Status
     members: tuple[Member, ...]
-    is_balancer: bool
 
     @property
     def cluster_id(self) -> str:
@@ -84,7 +88,7 @@ class Reply(msgspec.Struct, frozen=True):
     @property
     def is_alone(self) -> bool:
         """Whether the member leads a cluster that has no other member."""
-        return [member.id for member in self.members] == [self.status.leader] and not self.is_balancer
+        return [member.id for member in self.members] == [self.member_id] and self.status.leads
 
 
 @dataclass
@@ -150,9 +154,11 @@ class Poller:
     """The URL at which each member answered, by member number."""
     members: dict[int, Member] = field(default_factory=dict)
     """The members by number, as they were last listed."""
+    _is_reachable: dict[str, bool] = field(default_factory=dict)
+    """True for a URL that has ever answered, and False for one that has only failed while its member answered elsewhere."""
 
     def observe(self, within_s: float) -> Observation:
-        """Poll all endpoints, then the members that no endpoint led to. The URLs of a member are tried in turn."""
+        """Poll all endpoints, then the members that have not answered at their own URL. The URLs of a member are tried in turn."""
         replies, failed = self._ask(self.endpoints, within_s)
         expected_cluster_id = self.identity.choose_among([reply.cluster_id for reply in replies])
         answers = _Answers(expected_cluster_id, replies, failed)
@@ -178,20 +184,29 @@ class Poller:
         return all(reply.status.header.revision < known.revision for reply in replies) or known.went_back
 
     def _next_urls(self, answers: _Answers, members: Sequence[Member]) -> list[str]:
-        """Return one untried URL of each member that has not answered directly."""
-        answered = {reply.member_id for reply in answers.own if not reply.is_balancer}
-        untried = [answers.not_asked(self.urls_of(member)) for member in members if member.id not in answered]
-        return [urls[0] for urls in untried if urls]
+        """Return one untried URL of each member that has not answered at a URL of its own."""
+        urls = []
+        for member in members:
+            answered_at = {host_and_port(reply.url) for reply in answers.own if reply.member_id == member.id}
+            candidates = own_urls(member, members)
+            if answered_at.intersection(map(host_and_port, candidates)):
+                continue
+            if answered_at:  # a URL behind a firewall delays only the first poll
+                for url in answers.failed.keys() & candidates:
+                    self._is_reachable.setdefault(url, False)
+                candidates = [url for url in better_than_endpoint(member, members) if self._is_reachable.get(url, True)]
+            urls += answers.not_asked(candidates)[:1]
+        return urls
 
     def _conclude(self, answers: _Answers, listed: Sequence[Member]) -> Observation:
         """Remember what a finished poll has found, and return it as an observation. `listed` is the newest member list."""
         has_several_members = len(listed) > 1  # in a cluster of one, it is normal to be alone
         split_off = {reply.member_id: reply for reply in answers.own if reply.is_alone and has_several_members}
         in_cluster = [reply for reply in answers.own if reply.member_id not in split_off]
-        reply_by_id = _best_replies(in_cluster)
+        reply_by_id = _best_replies(in_cluster, listed)
 
         number_of_id = self.numbering.of(listed)
-        self._remember_members(listed, number_of_id, reply_by_id)
+        self._remember_members(listed, number_of_id, reply_by_id, taken={reply.url for reply in in_cluster})
         # A member is shown with its first client URL. After `_remember_members`, that is the one at which it answered.
         shown_members = [msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in listed]
 
@@ -201,13 +216,24 @@ class Poller:
         return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
 
     def _remember_members(
-        self, listed: Sequence[Member], number_of_id: Mapping[int, int], reply_by_id: Mapping[int, Reply]
+        self,
+        listed: Sequence[Member],
+        number_of_id: Mapping[int, int],
+        reply_by_id: Mapping[int, Reply],
+        *,
+        taken: Collection[str],
     ) -> None:
-        """Keep the listed members, and the URL at which each has answered. A silent member keeps its earlier URL."""
+        """Keep the listed members, and the URL at which each has answered.
+
+        A silent member keeps its earlier URL, unless another member has `taken` it. For a member that advertises no
+        usable URL, that may be an endpoint at which an earlier command has found it.
+        """
         self.members = {number_of_id[member.id]: member for member in listed}
-        for member_id, reply in reply_by_id.items():
-            if member_id in number_of_id:
-                self.urls[number_of_id[member_id]] = reply.url
+        answered = {number_of_id[one]: reply.url for one, reply in reply_by_id.items() if one in number_of_id}
+        without_url = {node for node, one in self.members.items() if ambiguous_urls(one, listed) == [*one.client_urls]}
+        remembered = self.identity.known.nodes.items()
+        earlier = {node: url for url, node in remembered if node in without_url and url in self.endpoints} | self.urls
+        self.urls = {node: url for node, url in earlier.items() if url not in taken} | answered
 
     def _rows(
         self,
@@ -276,12 +302,26 @@ class Poller:
         return {member.id: number for number, member in self.members.items()}
 
     def urls_of(self, member: Member) -> tuple[str, ...]:
-        """Return the client URLs of a member. The URL at which the member answered comes first, and loopback
-        URLs come last.
+        """Return the URLs that lead to a listed member, if any is known. The one at which it answered comes first."""
+        members = self.members.values()
+        answered_at = self.urls.get(self.numbers[member.id])
+        own = own_urls(member, members)
+        if answered_at is not None:
+            return (answered_at, *(url for url in own if url != answered_at))
+        if own or not member.name:
+            return tuple(own)
+        unclaimed = [url for url in self.endpoints if url not in self.urls.values()]
+        return tuple(on_machine_of(member, members, unclaimed))
+
+    def url_of(self, node: int) -> str:
+        """Return the URL at which a member has answered.
+
+        Raises:
+            CtlError: `unreachable` if there is none.
         """
-        number = self.numbers.get(member.id)
-        answered_at = None if number is None else self.urls.get(number)
-        return tuple(sorted(member.client_urls, key=lambda url: (url != answered_at, has_loopback_host(url))))
+        if node not in self.urls:
+            raise CtlError("unreachable", f"node {node} does not answer")
+        return self.urls[node]
 
     def status_at(self, url: str, within_s: float) -> Status:
         """Return the status of whichever member answers at a URL, and record the answer for unfinished restores."""
@@ -293,6 +333,7 @@ class Poller:
         """Return the replies, and the error at each other URL."""
         results = ask_each(lambda url: self._reply_at(url, within_s), [*dict.fromkeys(urls)])
         replies = [result for result in results.values() if isinstance(result, Reply)]
+        self._is_reachable |= {reply.url: True for reply in replies}
         failed = {
             url: NodeError(result.code, result.message, result.hint, cause=str(result.measured.get("cause", "")))
             for url, result in results.items()
@@ -318,18 +359,12 @@ class Poller:
 
     def _reply_with_members(self, status: Status, url: str, within_s: float) -> Reply:
         """Ask for the member list at the URL that has reported `status`, and return both as one reply."""
-        member_id = status.header.member
-        members: tuple[Member, ...] = ()
-        is_balancer = False
-        if not status.is_learner:  # a learner cannot list the members
-            listing = self.channels.read(url, "Cluster/MemberList", within_s=within_s)
-            members = members_of(listing)
-            # A balancer shows itself by sending the two calls to different members.
-            lister_id = header_of(listing).member
-            is_balancer = bool(lister_id) and lister_id != member_id
-        own_urls = [one for member in members if member.id == member_id for one in member.client_urls]
-        sightings.note(f"{status.header.cluster:x}", own_urls)  # the endpoint may differ from the member's own URLs
-        return Reply(url, status, members, is_balancer=is_balancer)
+        if status.is_learner:  # a learner cannot list the members
+            return Reply(url, status, ())
+        members = members_of(self.channels.read(url, "Cluster/MemberList", within_s=within_s))
+        urls = [one for member in members if member.id == status.header.member for one in own_urls(member, members)]
+        sightings.note(f"{status.header.cluster:x}", urls)  # the endpoint may differ from the member's own URLs
+        return Reply(url, status, members)
 
     def _answering_row(self, reply: Reply, member: Member, view: _View) -> NodeReport:
         status = self._status(member, reply.status, view)
@@ -411,11 +446,18 @@ def _address(member: Member) -> models.Address:
     return models.Address(raft=peer_url.partition("://")[2], management=client_url)
 
 
-def _best_replies(replies: Sequence[Reply]) -> dict[int, Reply]:
-    """Return one reply for each member id: the first direct reply, or else the first that came through a balancer."""
-    direct = [reply for reply in replies if not reply.is_balancer]
-    through_balancer = [reply for reply in replies if reply.is_balancer]
-    worst_first = reversed(direct + through_balancer)
+def _best_replies(replies: Sequence[Reply], members: Sequence[Member]) -> dict[int, Reply]:
+    """Return one reply for each member id: the first of those whose URL is least likely to be a balancer's."""
+    by_id = {member.id: member for member in members}
+    advertised = {host_and_port(url) for member in members for url in member.client_urls}
+
+    def doubts(reply: Reply) -> tuple[bool, ...]:
+        member = by_id.get(reply.member_id, Member(reply.member_id))
+        address = host_and_port(reply.url)
+        is_own = address in map(host_and_port, own_urls(member, members))
+        return not is_own, not on_machine_of(member, members, [reply.url]), address in advertised
+
+    worst_first = reversed(sorted(replies, key=doubts))  # noqa: C413 (of equal replies, the first must come last)
     return {reply.member_id: reply for reply in worst_first}  # a better reply overwrites a worse one
 
 
@@ -425,8 +467,10 @@ def _silent_row(failed: Mapping[str, NodeError], member: Member, view: _View) ->
     errors = [error_at[address] for address in map(host_and_port, member.client_urls) if address in error_at]
     if errors:
         error = errors[0]
-    elif member.name:  # a member gets its name when it first starts
+    elif member.client_urls:
         error = NodeError("unreachable", "another member answers at its URL")
+    elif member.name:  # a member gets its name when it first starts
+        error = NodeError("no_url", "cannot be asked, because it advertises no client URL of its own", TO_NAME_MEMBER)
     else:
         error = NodeError("not_started", "was added, but has never started", for_unstarted(node, member))
     return view.row(member, view.membership.nodes[node].management, error=error)

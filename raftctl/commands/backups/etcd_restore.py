@@ -27,6 +27,7 @@ from raftctl.actions.etcd.snapshot import has_hash, is_snapshot, verify
 from raftctl.actions.etcd.snapshot_contents import members_in
 from raftctl.advice import FILE, NAME, URL, Advice, Command, see
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
+from raftctl.client.etcd.client_urls import ambiguous_urls, on_machine_of
 from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.etcd.numbering import Numbering
@@ -84,9 +85,9 @@ def restore_etcd(
     is_list_from_snapshot = not of_cluster_or_context
     if is_list_from_snapshot:
         of_snapshot = _numbered(numbering, _members_of_snapshot(session, snapshot, pod_options))
-        existing = _having_name_and_urls(of_snapshot)
+        existing = _started(of_snapshot)
     else:
-        existing = _having_name_and_urls(of_cluster_or_context)
+        existing = _started(of_cluster_or_context)
 
     # Choose the members to restore.
     requested = _numbered(numbering, _requested_members(member_options, existing))
@@ -172,8 +173,8 @@ def _numbering(entry: ContextEntry, members: Mapping[int, Member]) -> Numbering:
     return Numbering(number_by_name, keep=lambda _new_numbers: None)
 
 
-def _having_name_and_urls(members: Mapping[int, Member]) -> dict[int, Member]:
-    return {number: member for number, member in members.items() if member.name and member.peer_urls and member.client_urls}
+def _started(members: Mapping[int, Member]) -> dict[int, Member]:
+    return {number: member for number, member in members.items() if member.name and member.peer_urls}
 
 
 def _check_list_of_snapshot(members: Mapping[int, Member], entry: ContextEntry, pod_options: Mapping[str, str]) -> None:
@@ -314,8 +315,9 @@ def _members_of_snapshot(
 ) -> Iterator[Member]:
     """Yield the members of a snapshot, with missing names and client URLs filled in.
 
-    etcd 3.5 keeps no client URLs and only some names in a snapshot. A missing client URL is built from the
-    peer's host and the context's port. The member with the manifest's peer URL gets the manifest's name, even if
+    etcd 3.5 keeps no client URLs and only some names in a snapshot. A missing or ambiguous client URL is replaced
+    by an endpoint on the peer's host, or else built from that host and the context's port.
+    The member with the manifest's peer URL gets the manifest's name, even if
     the snapshot has another, because the pod starts with that name. Any other missing name is the host.
     """
     if snapshot is None:
@@ -331,8 +333,10 @@ def _members_of_snapshot(
         host = peer_address.rpartition(":")[0]
         name_in_pod = pod_options.get("name") if pod_options.get("initial-advertise-peer-urls") == peer_url else None
         name = name_in_pod or member.name or host
-        client_urls = member.client_urls or (f"{scheme}://{host}:{port}",)
-        yield Member(member.id, name, member.peer_urls, client_urls, member.is_learner)
+        advertised = [url for url in member.client_urls if url not in ambiguous_urls(member, snapshot.members)]
+        endpoints = on_machine_of(member, snapshot.members, session.settings.endpoints)
+        client_urls = advertised or endpoints or [f"{scheme}://{host}:{port}"]
+        yield Member(member.id, name, member.peer_urls, tuple(client_urls), member.is_learner)
 
 
 def _numbered(numbering: Numbering, members: Iterable[Member]) -> dict[int, Member]:
@@ -372,6 +376,11 @@ def _check_members(members: Sequence[Member]) -> None:
     """
     if not members:
         raise usage("the members are not known", _NAME_EACH)
+    if unplaced := [member.name for member in members if not member.client_urls]:
+        hint = Advice(
+            "add each member's address to the endpoints, or correct its --advertise-client-urls", f"or {_NAME_EACH}"
+        )
+        raise usage(printable(f"no client URL is known to lead to {listed(unplaced)}"), hint)
     words = [word for member in members for word in (member.name, *member.peer_urls, member.client_urls[0])]
     for word in words:
         if _SHELL_SAFE.fullmatch(word) is None:

@@ -37,6 +37,8 @@ from raftctl.text import command_line, printable
 _STOP_S: Final = 15.0
 _REPLACED: Final = ("initial-cluster", "initial-cluster-state", "initial-advertise-peer-urls", "force-new-cluster")
 """The options that `joining` replaces or drops. `force-new-cluster` would make the member form a cluster of its own."""
+_LOOPBACK_OF_ANY: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 (nothing listens there)
+"""The addresses that stand for all addresses of this machine, and where a connection to each of them leads."""
 _INSTEAD: Final = "use --driver command or manual"
 
 
@@ -134,10 +136,9 @@ def process_of(name: str, client_url: str, start: str | None, *, wipes: bool = F
         CtlError: `refused` if the member runs elsewhere, if its command line is unknown, or if `start` names
             a different data directory than the running process uses.
     """
-    host, port = host_and_port(client_url) or ("", 0)
-    if not _is_of_this_machine(host):
+    if not _local_ips(client_url):
         raise CtlError("refused", f"{name} does not run on this machine, but at {printable(client_url)}", hint=_INSTEAD)
-    pid = _pid_at(port)
+    pid = _pid_at(client_url)
     process = _intended_process(name, pid, start)
     if wipes and process.file_options is not None:
         raise CtlError(
@@ -211,26 +212,27 @@ def _resolved(path: Path | None) -> Path | None:
     return None if path is None else path.resolve()
 
 
-def _is_of_this_machine(host: str) -> bool:
-    """Return whether a host is this machine. Only an address of this machine can be bound."""
-    try:
-        ips = addresses_of(host, math.inf)
-    except OSError:
-        return False
-    for ip in ips:
-        family = socket.AF_INET6 if ":" in ip else socket.AF_INET
-        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((ip, 0))
-            return True
-    return False
+def _local_ips(url: str) -> list[str]:
+    """Return the addresses of a URL's host that belong to this machine. Only those can be bound."""
+    host, _port = host_and_port(url) or ("", 0)
+    local = []
+    with contextlib.suppress(OSError):
+        for ip in addresses_of(host, math.inf):
+            family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+            with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+                probe.bind((ip, 0))
+                local.append(_LOOPBACK_OF_ANY.get(ip, ip))
+    return local
 
 
-def _pid_at(port: int) -> int | None:
-    """Return the pid of our own process that listens at a port.
+def _pid_at(url: str) -> int | None:
+    """Return the pid of our own process that listens at the host and port of a URL.
 
     A process in a container is ignored, because its paths differ from ours.
     """
-    return next((pid for pid in pids_listening_at(port) if _shares_our_namespaces(Path(f"/proc/{pid}"))), None)
+    _host, port = host_and_port(url) or ("", 0)
+    pids = pids_listening_at(port, _local_ips(url)) or pids_listening_at(port, _LOOPBACK_OF_ANY.keys())
+    return next((pid for pid in pids if _shares_our_namespaces(Path(f"/proc/{pid}"))), None)
 
 
 def _shares_our_namespaces(process: Path) -> bool:
@@ -264,7 +266,7 @@ class LocalMember:
 
     def __init__(self, process: MemberProcess, client_url: str) -> None:
         self._process = process
-        _host, self._port = host_and_port(client_url) or ("", 0)
+        self._client_url = client_url
         self._started: subprocess.Popen[bytes] | None = None
 
     def stop(self) -> None:
@@ -273,7 +275,7 @@ class LocalMember:
         Raises:
             CtlError: `not_observed` if the process does not exit.
         """
-        pid = _pid_at(self._port)
+        pid = _pid_at(self._client_url)
         if pid is None:
             return
         try:

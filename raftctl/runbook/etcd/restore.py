@@ -395,7 +395,7 @@ class EtcdRestore(Runbook):
             return all(member_id != one.id for one in client.listed_members().values())
 
         with _explaining_old_passwords(run):  # a status needs no login, so the first login may happen only here
-            self._switch_to_new_cluster(run)
+            self._switch_to_new_cluster(run, all_serve=True)
             clear_alarms(run, is_of_old_member)  # the snapshot contains their alarms
             state.hash, summary = prove_equal(run, [*client.listed_members()])
         revisions = [status.etcd.revision for status in client.observe().statuses if status.etcd]
@@ -409,10 +409,10 @@ class EtcdRestore(Runbook):
     def lacks_proof(self) -> bool:
         return self.state.hash is None
 
-    def _switch_to_new_cluster(self, run: Run) -> None:
+    def _switch_to_new_cluster(self, run: Run, *, all_serve: bool) -> None:
         """Make the context, and this command's client, expect the new cluster."""
         member_urls = [member.client_urls[0] for member in self.params.members.values()]
-        _update_context(run.session, self._new_cluster_id, member_urls)
+        _update_context(run.session, self._new_cluster_id, member_urls, all_serve=all_serve)
         run.session.etcd.follow(self._new_cluster_id, member_urls)
 
     # -- undo --------------------------------------------------------------------------------------
@@ -647,7 +647,7 @@ class EtcdRestore(Runbook):
         Raises:
             CtlError: `needs_operator` if a member refuses this user after the start.
         """
-        members = self.params.members if members is None else members
+        members = self.params.members if members is None else {node: one for node, one in members.items() if one.client_urls}
         with _explaining_old_passwords(run):
             cluster_ids = call_all(run.session.etcd.cluster_at, [member.client_urls[0] for member in members.values()])
         return {node: cluster for node, cluster in zip(members, cluster_ids, strict=True) if cluster is not None}
@@ -658,7 +658,7 @@ class EtcdRestore(Runbook):
         if self._new_cluster_id in answered and not self.state.serves:
             self.state.serves = True
             run.save()
-            self._switch_to_new_cluster(run)
+            self._switch_to_new_cluster(run, all_serve=False)
 
     def _check_started_members(self, run: Run, answers: _Answers, started: Sequence[int]) -> None:
         """Fail if a started member has exited. Stop a member that answers for another cluster, and fail too."""
@@ -760,17 +760,22 @@ def _archives(run: Run) -> Path:
     return runs_path() / f"{run.run_id}.members"
 
 
-def _update_context(session: Session, cluster_id: str, member_urls: Sequence[str]) -> None:
+def _update_context(session: Session, cluster_id: str, member_urls: Sequence[str], *, all_serve: bool) -> None:
     """Give the context the id of the new cluster, and drop the endpoints that do not lead to that cluster.
 
-    If no endpoint is left, the context gets the members' URLs.
+    If no endpoint is left, the context gets the members' URLs. None is dropped until all members serve, because a
+    balancer may lead to one that does not serve yet.
     """
     settings = session.settings
     name = settings.context_name
     entry = settings.context
     if name is None or entry is None or not settings.endpoints_are_of_context:
         return
-    kept = [url for url in settings.endpoints if url in member_urls or session.etcd.cluster_at(url) == cluster_id]
+    kept = [
+        url
+        for url in settings.endpoints
+        if not all_serve or url in member_urls or session.etcd.cluster_at(url) == cluster_id
+    ]
     pinned_id = cluster_id if entry.cluster_id else None  # a context without a cluster id does not get one
     updated = msgspec.structs.replace(entry, cluster_id=pinned_id)
     if len(kept) < len(settings.endpoints):

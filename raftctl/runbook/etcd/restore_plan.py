@@ -167,7 +167,7 @@ def listening(members: Mapping[int, Member]) -> dict[int, str]:
     """Return an address of each member that accepts connections. Without a quorum, a running member may
     answer no request.
     """
-    addresses = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, one.client_urls[0])]
+    addresses = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, *one.client_urls[:1])]
     urls = [url for _node, url in addresses]
     are_open = call_all(lambda url: accepts_connections(url, CONNECT_S), urls)
     # If several addresses of a member are open, the last one is returned.

@@ -129,10 +129,81 @@ def test_different_hashes_after_the_same_compaction_differ():
     assert data_agrees(digests(lambda name, _revision: (int(name[1]), 40)), "").verdict == "fail"
 
 
-def test_a_member_that_answered_through_a_balancer_is_asked_at_its_own_url():
+def advertising(*urls: str) -> Replies:
+    """Return three voters, of which m3 cannot list the members. `{n}` in a URL is the member's number."""
+    replies = Replies({"m1": 90, "m2": 90, "m3": 90})
+    members = [{1: 10 + n, 2: f"m{n}", 3: f"http://m{n}:2380", 4: [url.format(n=n) for url in urls]} for n in (1, 2, 3)]
+    replies.members = encode({2: [*map(encode, members)]})
+    replies.behind["any"] = itertools.repeat("m1")
+    return replies
+
+
+def asked_at(seen) -> list[str]:
+    return [node.management.removeprefix("http://").removesuffix(":2379") for node in seen.nodes]
+
+
+@pytest.mark.parametrize(
+    ("urls", "endpoints"),
+    [
+        (["http://m{n}:2379"], ["any"]),
+        (["http://any:2379", "http://m{n}:2379"], ["any"]),
+        (["http://localhost:2379"], ["any", "m1", "m2", "m3"]),
+        (["http://away{n}:2379"], ["m1", "m2", "m3"]),
+    ],
+)
+def test_each_member_is_asked_at_a_url_that_leads_only_to_it(urls, endpoints):
+    assert asked_at(observe(advertising(*urls), *endpoints)) == ["m1", "m2", "m3"]
+
+
+def test_an_advertised_url_that_is_out_of_reach_is_tried_once(monkeypatch):
+    replies, asked = advertising("http://away{n}:2379"), []
+    read = replies.read
+    monkeypatch.setattr(replies, "read", lambda url, *more, **named: asked.append(url) or read(url, *more, **named))
+    polling = poller(replies, "m1", "m2", "m3")
+    polling.observe(1.0)
+    polling.observe(1.0)
+    assert asked.count("http://away1:2379") == 1
+
+
+def test_a_balancer_does_not_stay_in_the_place_of_a_member():
+    replies = advertising("http://m{n}:2379")
+    polling = poller(replies, "any")
+    polling.observe(1.0)
+    replies.behind["m1"] = itertools.repeat("nobody")
+    assert asked_at(polling.observe(1.0))[0] == "any"
+    replies.behind["any"] = itertools.repeat("m2")
+    assert asked_at(polling.observe(1.0))[0] == "m1"
+
+
+def test_a_lone_member_is_not_confused_with_an_etcd_of_this_machine():
+    replies = Replies({"m1": 90})
+    replies.members = encode({2: [encode({1: 11, 2: "m1", 4: "http://localhost:2379"})]})
+    replies.behind["localhost"] = itertools.repeat("m1")
+    assert asked_at(observe(replies, "m1")) == ["m1"]
+
+
+def test_a_context_remembers_the_endpoint_of_a_member_that_advertises_localhost(tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path))
+    replies = advertising("http://localhost:2379")
+    replies.behind["tunnel"] = itertools.repeat("m2")
+    observe(replies, "m1", "tunnel", "m3", context="cp")
+    del replies.applied["m2"]
+    assert asked_at(observe(replies, "m1", "tunnel", "m3", context="cp")) == ["m1", "tunnel", "m3"]
+
+
+def test_a_member_without_a_url_is_neither_called_down_nor_operated():
+    client = client_of(advertising("http://0.0.0.0:2379"))
+    seen = client.observe()
+    found = examine(DoctorInput(before=seen, now=seen)).found
+    assert ["--advertise-client-urls" in str(one.fix) for one in found if one.rule == "answers"] == [True, True]
+    with pytest.raises(CtlError, match="no client URL of its own"):
+        client.location_of(2)
+
+
+def test_the_metrics_of_another_member_show_no_broken_link():
     replies = Replies({"m1": 90, "m2": 90})
-    replies.behind["any"] = itertools.cycle(["m1", "m2"])
-    assert observe(replies, "any").report(1).management == "http://m1:2379"
+    replies.metrics = lambda _url, _within_s: metrics_of('etcd_network_active_peers{Local="c",Remote="b"} 1\n', 0.0)
+    assert 1 not in client_of(replies).unreached_peers([1])
 
 
 @pytest.mark.parametrize("call", [lambda client: client.defragment(2), lambda client: list(client.snapshot_pieces(2))])
@@ -140,7 +211,7 @@ def test_nothing_is_sent_to_another_member_at_the_same_url(call):
     replies = Replies({"m1": 90, "m2": 90})
     client = client_of(replies)
     replies.behind["m2"] = itertools.repeat("m1")
-    with pytest.raises(CtlError, match="leads to the member b, not to node 2"):
+    with pytest.raises(CtlError, match=r"leads to the member b, not to node 2|node 2 does not answer"):
         call(client)
 
 
