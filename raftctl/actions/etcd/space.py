@@ -11,11 +11,10 @@ from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.advice import Advice, Command, Placeholder, see
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.rebuild import alarm_names, data_agrees
-from raftctl.checks.etcd.space import defragment_rules, files_over_quota
+from raftctl.checks.etcd.space import defragment_rules, files_over_quota, refuses_compaction
 from raftctl.checks.findings import Finding, finding, warning
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
-from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import EtcdStatus, NodeStatus
 from raftctl.cluster.observation import UNUSABLE_CERTIFICATE, Observation
 from raftctl.errors import CtlError, usage
@@ -177,10 +176,10 @@ def _nearly_full_members(observed: Observation) -> list[str]:
 
 
 def _has_free_quota(observed: Observation) -> Finding:
-    wanted = f"every file fits its quota, with less than {QUOTA_SHARE_MAX:.0%} in use, unless another alarm is raised"
-    # `corrupt` and `LEFTOVER_ALARM` may block the compaction that would free space, so the rule passes while
-    # one of them is raised. If a database is still full afterwards, the check of writes fails.
-    blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
+    wanted = f"every file fits its quota, with less than {QUOTA_SHARE_MAX:.0%} in use, unless corrupt is raised"
+    # `corrupt` blocks the compaction that would free space, so the rule passes while it is raised.
+    # If a database is still full afterwards, the check of writes fails.
+    blocks_compaction = refuses_compaction(observed)
     if nearly_full := _nearly_full_members(observed):
         return finding("space-free", blocks_compaction, listed(nearly_full), wanted, hint=_to_use_less(observed))
     if too_large := files_over_quota(observed):

@@ -17,9 +17,10 @@ from raftctl.checks.doctor_tls_rules import expiring
 from raftctl.checks.etcd.certificates import to_renew
 from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
+from raftctl.checks.etcd.space import refuses_compaction
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_former_endpoint, no_leader
 from raftctl.cluster.etcd_versions import Fault, has_fault, version_of
-from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM, PeerUrl
+from raftctl.cluster.etcd_vitals import PeerUrl
 from raftctl.cluster.models import Alarm, NodeStatus
 from raftctl.config.endpoint_url import has_loopback_host
 from raftctl.credentials.renewal import how_to_renew
@@ -93,7 +94,7 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     Args:
         is_full: Whether etcd has raised the alarm `nospace`.
     """
-    if facts.now.has_alarm("corrupt", LEFTOVER_ALARM):
+    if refuses_compaction(facts.now):
         return Advice("fix the other alarm first, because etcd compacts nothing while it suspects corruption")
     automatic_defragmentation = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
     if facts.etcd.is_compacted:

@@ -17,6 +17,7 @@ from typing import Final
 
 from raftctl.client.etcd.messages import range_of, range_request
 from raftctl.cluster.key_usage import PrefixUsage
+from raftctl.errors import CtlError
 
 _PREFIX: Final = re.compile(
     rb"""/registry/ (?: [^/]*\.[^/]*/ | services/ )? [^/]*/   # a resource, below its API group if it has one
@@ -28,9 +29,9 @@ _PREFIX: Final = re.compile(
 _FIRST_KEY: Final = b"\0"
 _NO_END: Final = b"\0"
 """As the end of a range, etcd takes this value to mean that the range has no end."""
-_PAGE_KEYS_MIN: Final = 8
-_PAGE_KEYS_MAX: Final = 500
-"""The page size that kubectl uses for its lists."""
+_FIRST_PAGE_KEYS: Final = 8
+_PAGE_KEYS_MAX: Final = 40
+"""etcd limits a page only by its keys. So many values of etcd's default maximum, 1.5 MiB, fit `REPLY_BYTES_MAX`."""
 _PAGE_BYTES: Final = 4 << 20
 _ESTIMATING_S: Final = 2.0
 
@@ -83,9 +84,15 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
     exact_until = time.monotonic() + read_for_s
     estimates_until = exact_until + _ESTIMATING_S
     start = _FIRST_KEY  # the first key that is not accounted for yet
-    limit = _PAGE_KEYS_MIN
+    limit = _FIRST_PAGE_KEYS
     while True:
-        reply = ask(range_request(start, end=_NO_END, limit=limit, serializable=True))
+        try:
+            reply = ask(range_request(start, end=_NO_END, limit=limit, serializable=True))
+        except CtlError as error:
+            if limit == 1 or "larger than max" not in error.message:
+                raise
+            limit = 1  # the members have a raised --max-request-bytes
+            continue
         page = range_of(reply)
         for item in page.items:
             tally.add_read(_prefix_of(item.key), len(item.key) + len(item.value))
@@ -111,7 +118,7 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
             if end == _NO_END:  # no key sorts after this prefix
                 return tally.largest_first()
             start = end
-            limit = _PAGE_KEYS_MIN  # the values of the next prefix may be much larger
+            limit = _FIRST_PAGE_KEYS  # the values of the next prefix may be much larger
 
 
 def _count(ask: Callable[[bytes], bytes], start: bytes, end: bytes) -> int:
@@ -122,7 +129,7 @@ def _count(ask: Callable[[bytes], bytes], start: bytes, end: bytes) -> int:
 def _next_limit(limit: int, reply_bytes: int) -> int:
     """Return the number of keys for the next page. It doubles, as long as a page of such values fits `_PAGE_BYTES`."""
     fitting = limit * _PAGE_BYTES // reply_bytes
-    return max(_PAGE_KEYS_MIN, min(_PAGE_KEYS_MAX, 2 * limit, fitting))
+    return max(1, min(_PAGE_KEYS_MAX, 2 * limit, fitting))
 
 
 def _prefix_of(key: bytes) -> bytes:

@@ -14,9 +14,12 @@ from raftctl.actions.etcd.space import Threshold
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.checks.recovery_advice import to_restore_quorum
+from raftctl.client.etcd.alarms import alarms_of
+from raftctl.client.etcd.messages import Header, Status
 from raftctl.client.etcd.metrics import metrics_of
 from raftctl.client.etcd.protobuf import blobs, decode, encode, number
 from raftctl.client.etcd.usage import usage_of
+from raftctl.client.http_types import REPLY_BYTES_MAX
 from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, PeerUrl, Vitals
 from raftctl.cluster.models import Address, Alarm, EtcdStatus, Membership, NodeStatus
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
@@ -40,6 +43,14 @@ def test_the_remedy_of_a_full_database_of_etcd_names_the_latest_revision():
     fixes = {one.rule: str(one.fix) for one in diagnoses(healthy(etcd=etcd, alarms=(alarm,)))}
     assert fixes["alarms"] == fixes["space"]
     assert fixes["alarms"].startswith("raftctl compact --upto 24985; then: raftctl defragment")
+
+
+@pytest.mark.parametrize(("name", "advises_compaction"), [("NOSPACE", True), ("CORRUPT", False)])
+def test_only_a_leftover_of_corruption_prevents_a_compaction(name, advises_compaction):
+    alarms = tuple(alarms_of(Status(header=Header(member=1), alarms=((9, name),)), {1: 1}, {1}, include_absent=True))
+    etcd = EtcdStatus(name="m1", revision=7, size_bytes=95, quota_bytes=100)
+    fixes = {one.rule: str(one.fix) for one in diagnoses(healthy(etcd=etcd, alarms=alarms))}
+    assert ("raftctl compact" in fixes["space"]) is advises_compaction
 
 
 def automatic(found):
@@ -181,6 +192,23 @@ def test_resources_of_kubernetes_are_counted_and_estimated_when_time_is_short():
     ]
     assert [(one.keys, one.size_bytes) for one in estimated] == [(one.keys, one.size_bytes) for one in whole]
     assert [one.exact for one in estimated] == [False, False, True]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("value_bytes", "is_default"), [(3 << 19, True), (10 << 20, False)])
+def test_large_values_after_small_ones_are_counted(value_bytes, is_default):
+    store = {b"a/%04d" % at: b"" for at in range(1000)} | {b"b/%04d" % at: b"x" for at in range(100)}
+    answer, too_large = ranges_of(store), []
+
+    def ask(request):
+        reply = answer(request)
+        if reply.count(b"b/") * value_bytes > REPLY_BYTES_MAX:
+            too_large.append(request)
+            raise CtlError("refused", "Received message larger than max")
+        return reply
+
+    assert {one.prefix: one.keys for one in usage_of(ask, 3600)} == {"a/": 1000, "b/": 100}
+    assert bool(too_large) is not is_default
 
 
 @pytest.mark.parametrize("outer", ["/", "/registry/"])
