@@ -107,12 +107,13 @@ def test_members_that_advertise_localhost_are_restored_while_none_answers(tmp_pa
         assert all(f"m{number} at {url}" in plan for number, url in cluster.clients.items())
 
 
-def test_one_endpoint_of_members_that_advertise_localhost_restores_nothing(tmp_path: Path):
+def test_a_follower_alone_is_enough_for_a_backup_but_not_for_a_restore(tmp_path: Path):
     with Machines(tmp_path, "http://localhost:{port}") as cluster:
         cluster.start()
         cluster.wait_until_settled(3)
         follower = next(number for number, status in cluster.answers().items() if not status.leads)
         cluster.done("context", "add", "cp", "--engine", "etcd", "-e", cluster.clients[follower])
-        cluster.done("snapshot", "save", f"{tmp_path}/cp.db")
+        cluster.done("backup", "save", f"{tmp_path}/cp.db")
+        assert "cp.db" in cluster.etcdctl("get", "raftctl/backup").stdout
         refused = cluster.raftctl(*RESTORE, f"{tmp_path}/cp.db", *YES)
         assert (refused.returncode, "--advertise-client-urls" in refused.stderr) == (2, True)

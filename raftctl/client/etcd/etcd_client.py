@@ -41,6 +41,7 @@ from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.cluster.key_usage import PrefixUsage
 from raftctl.cluster.models import ActionReply, DigestReply, Expect, NodeSettings, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.states import State
 from raftctl.deadline import poll
 from raftctl.errors import CtlError, or_error
 from raftctl.text import counted, human_bytes, listed
@@ -390,7 +391,7 @@ class EtcdClient:
         if consistency == "stale" and (member := (self._last_poll or self.observe()).view) is not None:
             reply = self._ask(member.node_id, "KV/Range", messages.range_request(key, serializable=True))
         else:
-            reply = self._read_from_leader("KV/Range", messages.range_request(key))
+            reply = self._channels.read(self._url_for_keys(), "KV/Range", messages.range_request(key), within_s=self._call_s)
         found = messages.range_of(reply).items
         if not found:
             raise CtlError("key_not_found", f"there is no key {key.decode('utf-8', 'replace')}")
@@ -408,7 +409,7 @@ class EtcdClient:
         Raises:
             CtlError: `precondition_failed` if the key has changed.
         """
-        reply = self._change("KV/Txn", transaction)
+        reply = self._channels.change(self._url_for_keys(), "KV/Txn", transaction, within_s=self._call_s)
         if not messages.has_succeeded(reply):
             raise CtlError("precondition_failed", "the key was changed meanwhile")
         return models.WriteReply(revision=header_of(reply).revision)
@@ -438,6 +439,13 @@ class EtcdClient:
 
     def delete_record(self, key: bytes) -> None:
         self._write(messages.delete_request(key, if_revision=None))
+
+    def _url_for_keys(self) -> str:
+        """Return the leader's URL. If raftctl cannot reach the leader, a follower forwards the request."""
+        observed = self._last_poll or self.observe()
+        followers = [one for one in observed.statuses if one.state == State.FOLLOWER and one.leader is not None]
+        is_leader_hidden = observed.leader is None and followers
+        return self._poller.url_of((followers[0] if is_leader_hidden else self._leader()).node_id)
 
     # -- space -------------------------------------------------------------------------------------
 
