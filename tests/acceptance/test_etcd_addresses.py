@@ -113,6 +113,9 @@ def test_a_follower_alone_is_enough_for_a_backup_but_not_for_a_restore(tmp_path:
         cluster.wait_until_settled(3)
         follower = next(number for number, status in cluster.answers().items() if not status.leads)
         cluster.done("context", "add", "cp", "--engine", "etcd", "-e", cluster.clients[follower])
+        (tmp_path / "cp-7-20260101T000000Z-5.db.part").touch()  # of a backup that was killed
+        cluster.done("backup", "save", str(tmp_path))
+        assert not [*tmp_path.glob("*.part")]
         cluster.done("backup", "save", f"{tmp_path}/cp.db")
         assert "cp.db" in cluster.etcdctl("get", "raftctl/backup").stdout
         refused = cluster.raftctl(*RESTORE, f"{tmp_path}/cp.db", *YES)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
+import glob
 import mmap
 import re
 import tempfile
@@ -81,7 +82,8 @@ class SnapshotSaver(Saver):
     def to_file(self, target: Target, plan: SavePlan) -> Saved:
         about, pieces = self._snapshot()
         path = cast("SnapshotTarget", target).path_of(about)
-        size_bytes, sha256 = save(pieces, path)
+        earlier = f"{glob.escape(file_stem(about.cluster))}-*Z-*.db" if target.is_directory else ""
+        size_bytes, sha256 = save(pieces, path, earlier=earlier)
         summary = Summary(about, keys=None, size_bytes=size_bytes, sha256=sha256)
         recording = record(self._session, summary, str(path.absolute()))
         self._warn_if_older(target, about)

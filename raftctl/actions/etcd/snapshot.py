@@ -6,6 +6,7 @@ SHA-256.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import io
 import os
@@ -13,8 +14,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raft_engine.common.system.atomic_file import atomic_file
-from raftctl.actions.backups.backup_target import refuse_pipe
+from raftctl.actions.backups.backup_target import PART_SUFFIX, UnfinishedFile, refuse_pipe
 from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.actions.triggers import reachable_status
 from raftctl.advice import FILE, Advice, Command, see
@@ -22,7 +22,6 @@ from raftctl.checks.etcd.hashes import agreeing, is_in_doubt, is_worth_hashing
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import State
-from raftctl.config.locking import inherit
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, os_errors_as, usage
 from raftctl.session import Session, no_answer_error
@@ -114,20 +113,33 @@ def _members_named_corrupt(observed: Observation) -> set[int]:
     return {alarm.node for alarm in alarms if alarm.node is not None}
 
 
-def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
+def save(pieces: Iterable[bytes], path: Path, *, earlier: str = "") -> tuple[int, str]:
     """Write the pieces of a snapshot to a file, and return the size and the SHA-256 of the file.
 
-    The file appears at `path` only after all pieces have arrived and their hash matches.
+    The file appears at `path` only after all pieces have arrived and their hash matches. Until then it is
+    called NAME.part, which the next attempt overwrites.
+
+    Args:
+        earlier: A glob for the names of earlier snapshots, if each has a new name. Their unfinished files are removed.
 
     Raises:
         CtlError: The snapshot is `damaged`, or the file cannot be written. An older file at `path` is then
             kept.
     """
-    with (
-        os_errors_as("target_failed", f"{path} cannot be written", hint="name another file"),
-        atomic_file(path, inherit=inherit) as file,
-    ):
-        return checked(pieces, file.write, "nothing was saved: the snapshot", "try again")
+    for leftover in path.parent.glob(earlier + PART_SUFFIX) if earlier else ():
+        # A file that another process is writing is locked, and stays.
+        with contextlib.suppress(CtlError), contextlib.closing(UnfinishedFile(leftover)) as file:
+            file.remove()
+    with contextlib.closing(UnfinishedFile(path.with_name(path.name + PART_SUFFIX))) as file:
+        try:
+            file.start_over()
+            size_and_hash = checked(pieces, file.append, "nothing was saved: the snapshot", "try again")
+            file.sync()
+        except BaseException:
+            file.remove()
+            raise
+        file.finish(path)
+    return size_and_hash
 
 
 def is_snapshot(stream: BinaryIO) -> bool:

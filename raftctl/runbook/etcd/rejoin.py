@@ -277,7 +277,8 @@ class EtcdRejoin(Runbook):
         if not sources:
             raise CtlError("refused", "no other voter is up to provide a snapshot", hint=see("status"))
         path = Path(self.params.backup) if self.params.backup else runs_path() / f"{run.run_id}.db"
-        size, self.state.sha256 = save(_renewing(run, run.session.etcd.snapshot_pieces(sources[0])), path)
+        pieces = _renewing(run, run.session.etcd.snapshot_pieces(sources[0]))
+        size, self.state.sha256 = save(pieces, path, earlier="" if self.params.backup else "*.db")
         self.state.backup = str(path)
         return f"saved {human_bytes(size)} in {path}"
 

@@ -243,7 +243,7 @@ class EtcdRestore(Runbook):
             return "no snapshot was saved, because no member answers"
         path = runs_path() / f"{run.run_id}.db"
         try:
-            size, _sha256 = save(run.session.etcd.snapshot_pieces(best.node_id), path)
+            size, _sha256 = save(run.session.etcd.snapshot_pieces(best.node_id), path, earlier="*.db")
         except CtlError as error:
             if self.params.is_from_survivor:
                 error.add_hint(FROM_A_DATABASE)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raftctl.actions.backups.backup_target import UnfinishedFile
 from raftctl.actions.etcd.snapshot import save
 from raftctl.client.etcd.alarms import alarms_of, node_and_code
 from raftctl.client.etcd.messages import Member, header_of, members_of, status_of
@@ -83,6 +85,16 @@ def test_only_a_whole_snapshot_replaces_a_file(tmp_path: Path, size: int):
             save(damaged, path)
     assert path.read_bytes() == whole
     assert list(tmp_path.iterdir()) == [path]
+
+
+def test_what_a_killed_snapshot_has_left_is_removed_unless_it_is_being_written(tmp_path):
+    whole = b"a" * 1024 + hashlib.sha256(b"a" * 1024).digest()
+    for name in ("cp-1.db.part", "cp-3.db.part", "other.db.part"):
+        (tmp_path / name).write_bytes(whole * 2)
+    with contextlib.closing(UnfinishedFile(tmp_path / "cp-2.db.part")):
+        save([whole], tmp_path / "cp-3.db", earlier="cp-*.db")
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["cp-2.db.part", "cp-3.db", "other.db.part"]
+    assert (tmp_path / "cp-3.db").read_bytes() == whole
 
 
 def test_a_downgrade_counts_only_while_it_is_enabled():
