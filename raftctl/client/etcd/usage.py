@@ -86,13 +86,7 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
     start = _FIRST_KEY  # the first key that is not accounted for yet
     limit = _FIRST_PAGE_KEYS
     while True:
-        try:
-            reply = ask(range_request(start, end=_NO_END, limit=limit, serializable=True))
-        except CtlError as error:
-            if limit == 1 or "larger than max" not in error.message:
-                raise
-            limit = 1  # the members have a raised --max-request-bytes
-            continue
+        reply = _page(ask, start, limit)
         page = range_of(reply)
         for item in page.items:
             tally.add_read(_prefix_of(item.key), len(item.key) + len(item.value))
@@ -100,7 +94,7 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
         if not page.has_more or not last_key:
             return tally.largest_first()
         start = last_key + b"\0"  # the smallest key after `last_key`
-        limit = _next_limit(limit, len(reply))
+        limit = _next_limit(len(page.items), len(reply))
 
         if time.monotonic() >= estimates_until:  # phase 3
             rest = PrefixUsage("", _count(ask, start, _NO_END), None, exact=False)
@@ -119,6 +113,16 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
                 return tally.largest_first()
             start = end
             limit = _FIRST_PAGE_KEYS  # the values of the next prefix may be much larger
+
+
+def _page(ask: Callable[[bytes], bytes], start: bytes, limit: int) -> bytes:
+    """Return the reply with `limit` keys, or with one key if a raised --max-request-bytes makes that reply too large."""
+    try:
+        return ask(range_request(start, end=_NO_END, limit=limit, serializable=True))
+    except CtlError as error:
+        if limit == 1 or "larger than max" not in error.message:
+            raise
+        return _page(ask, start, 1)
 
 
 def _count(ask: Callable[[bytes], bytes], start: bytes, end: bytes) -> int:
