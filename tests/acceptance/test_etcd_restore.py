@@ -178,3 +178,20 @@ def test_a_run_that_0_3_0_has_begun_is_resumed(tmp_path: Path, line, verb):
         assert '"version":"0.3.0"' in journal.read_text("utf-8")
         cluster.done("runs", "resume", journal.stem)
         assert (keys(cluster), cluster.data("status")["failure_tolerance"]) == (["key-1"], 1)
+
+
+def test_the_plan_says_that_a_snapshot_switches_authentication_off(tmp_path: Path):
+    with EtcdCluster(tmp_path, count=1) as cluster:
+        cluster.form()
+
+        def warns(file: str) -> bool:
+            return "authentication is off" in cluster.done(*RESTORE, f"{tmp_path}/{file}", "--dry-run", **login)
+
+        login: dict[str, str] = {}
+        cluster.done("snapshot", "save", f"{tmp_path}/open.db")
+        assert not warns("open.db")
+        for words in ("user add root:secret", "user grant-role root root", "auth enable"):
+            assert cluster.etcdctl(*words.split()).returncode == 0
+        login = {"RAFTCTL_USER": "root", "RAFTCTL_PASSWORD": "secret"}
+        cluster.done("snapshot", "save", f"{tmp_path}/closed.db", **login)
+        assert (warns("open.db"), warns("closed.db")) == (True, False)

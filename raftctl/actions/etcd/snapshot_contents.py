@@ -1,4 +1,4 @@
-"""Reads the members, the revision and the number of keys from a snapshot of etcd.
+"""Reads the members, the revision, the number of keys and the state of authentication from a snapshot of etcd.
 
 A snapshot is a bbolt database: a file of equally large pages, which form B+ trees. The root tree maps names to
 *buckets*, and each bucket is a tree of its own. The bucket `members` has one JSON value for each member. The bucket
@@ -54,6 +54,14 @@ def members_in(database: bytes | mmap.mmap) -> list[Member]:
         return [_member(value) for _key, value in _bucket(database, b"members")]
     except _UNREADABLE:
         return []
+
+
+def lacks_authentication(database: bytes | mmap.mmap) -> bool:
+    """Return whether authentication is known to be off in a bbolt database of etcd."""
+    try:
+        return (b"authEnabled", b"\x01") not in _bucket(database, b"auth")
+    except _UNREADABLE:
+        return False
 
 
 def keys_in(database: bytes | mmap.mmap) -> KeyCount | None:

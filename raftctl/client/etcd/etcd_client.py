@@ -381,6 +381,14 @@ class EtcdClient:
         if isinstance(reply, CtlError) and reply.code == "no_leader":
             raise reply
 
+    def may_authenticate(self) -> bool:
+        """Return False if the cluster has no user root, without which authentication is off.
+
+        `Auth/AuthStatus` would be exact, but appends a kind of entry that members of etcd 3.4 do not know.
+        """
+        reply = or_error(self._read_from_leader, "Auth/UserList")
+        return isinstance(reply, CtlError) or b"root" in blobs(decode(reply), 2)
+
     def cluster_at(self, url: str) -> str | None:
         """Return the id of the cluster that answers at a URL; see `answer_at`."""
         return None if (status := self.answer_at(url)) is None else f"{status.header.cluster:x}"

@@ -24,7 +24,7 @@ import msgspec
 from raftctl.actions.backups.backup_file import opened, require_file
 from raftctl.actions.etcd.members import parse_member
 from raftctl.actions.etcd.snapshot import has_hash, is_snapshot, verify
-from raftctl.actions.etcd.snapshot_contents import members_in
+from raftctl.actions.etcd.snapshot_contents import lacks_authentication, members_in
 from raftctl.advice import FILE, NAME, URL, Advice, Command, see
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
 from raftctl.client.etcd.client_urls import ambiguous_urls, on_machine_of
@@ -290,9 +290,16 @@ def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
             else:  # a copy of a member's database has no checksum to verify
                 sha256 = hashlib.sha256(database).hexdigest()
             members = members_in(database)
+            is_open = lacks_authentication(database)
     revision = etcdutl.revision_of(path)
     return SnapshotFile(
-        path=str(path), size_bytes=size, sha256=sha256, has_hash=has_hash(size), revision=revision, members=members
+        path=str(path),
+        size_bytes=size,
+        sha256=sha256,
+        has_hash=has_hash(size),
+        revision=revision,
+        members=members,
+        lacks_authentication=is_open,
     )
 
 

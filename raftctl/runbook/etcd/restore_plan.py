@@ -63,6 +63,7 @@ class SnapshotFile(msgspec.Struct, frozen=True, kw_only=True):
     has_hash: bool
     revision: int
     members: list[Member]
+    lacks_authentication: bool = False
 
 
 class EtcdRestoreParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -374,7 +375,10 @@ def _cautions(params: EtcdRestoreParams, session: Session, observed: Observation
     if params.quota_bytes and restored_bytes > params.quota_bytes * QUOTA_SHARE_MAX:
         sizes = f"the database has {human_bytes(restored_bytes)}, and the quota is {human_bytes(params.quota_bytes)}"
         notes.append(f"{sizes}, so etcd may refuse writes until you compact and defragment it")
-    if params.file is not None and session.settings.user is not None:
+    if params.file is not None and params.file.lacks_authentication:
+        if observed.leader is None or session.etcd.may_authenticate():
+            notes.append("authentication is off in the snapshot, so it is off afterwards: any client may then use all keys")
+    elif params.file is not None and session.settings.user is not None:
         notes.append("users, passwords and roles go back to those in the snapshot")
     return notes
 
