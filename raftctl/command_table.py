@@ -126,6 +126,10 @@ _changing: Final = partial(Entry, changes=True)
 _NODE: Final = "Name, number or id of the member."
 _DRIVER: Final = "How to stop and start a member: ssh, kubeadm, command, local or manual. Default: from the context."
 _MEMBER: Final = {"URL": "NAME=PEER-URL", "HOST...": "NAME=PEER-URL"}
+_RETIRED: Final = Works(
+    options={"driver": "How to reach the machines: ssh, kubeadm, command, local or manual. Default: from the context."},
+    adds={"driver": Unsupported("the nodes manage their retired data themselves; leave out --driver")},
+)
 _COMPACT: Final = Advice(
     "etcd purges its log itself; see its option --snapshot-count",
     "for old revisions",
@@ -407,10 +411,16 @@ _OPERATE: Final = {
     "runbook run": _changing("operate.runbooks.run", example="examples/runbooks/patch-night.toml --dry-run"),
     "retired": Entry(
         summary="List or delete the old data that wipes have left on the nodes.", listed=Listed.BY_NAME,
-        instead="remove retired-TIME in the member's data directory once it is healthy; see docs/etcd.md",
     ),
-    "retired list": Entry("operate.retired.list_retired"),
-    "retired remove": _changing("operate.retired.remove", example="--node 3 --dry-run"),
+    "retired list": Entry("operate.retired.list_retired", etcd=_RETIRED),
+    "retired remove": _changing(
+        "operate.retired.remove", example="--node 3 --dry-run",
+        etcd=_RETIRED._replace(
+            text="Delete retired data.\n\nraftctl refuses while a run is unfinished, a voter is down, or the voters' data "
+            "differs. What a restore has replaced needs its name and --override not-needed. The exit code is 10 if a "
+            "member was skipped.",
+        ),
+    ),
     "runtime-config": Entry(
         summary="Switch elections, heartbeats or pre-vote on and off.", listed=Listed.BY_NAME,
         instead=Advice("etcd has no such switches", "to move leadership away", Command("trigger transfer-leader", to=N)),

@@ -45,6 +45,8 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     """Command that starts the node."""
     load: str | None = None
     """On etcd: command that replaces the member's data with the tar file on standard input, for a restore."""
+    delete: str | None = None
+    """On etcd: command that deletes the old data `{retired}`, for `retired remove`."""
     check: str | None = None
     """Read-only command that tests whether the other commands can work. It runs before the first change."""
     time_limit: str | None = None

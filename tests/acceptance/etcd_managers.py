@@ -103,7 +103,7 @@ class ManagedCluster(EtcdCluster):
         script = scripts / f"{manager}.sh"
         self.command = f"env PATH={programs}:{os.environ['PATH']} {variables} sh {script}"
         self.commands = {verb: f"{self.command} {verb}" for verb in ("check", "stop", "wipe", "start")}
-        self.commands |= {verb: f"{self.command} {verb} {{retired}}" for verb in ("load", "restore")}
+        self.commands |= {verb: f"{self.command} {verb} {{retired}}" for verb in ("load", "restore", "delete")}
         self._kubelet = Kubelet(folder, self.program)
 
     def __enter__(self) -> Self:

@@ -30,6 +30,8 @@ def test_one_line_restarts_rebuilds_and_restores_over_ssh(tmp_path: Path, monkey
         snapshot = cluster.data("rejoin-node", "2", *YES)["backup"]
         restored = cluster.data("backup", "restore", snapshot, "--etcdutl", str(CURRENT.with_name("etcdutl")), *YES)
         assert len([*tmp_path.glob(f"m?/{restored['retired']}/snap/db")]) == 3
+        cluster.done("retired", "remove", restored["retired"], "--node", "m3", "--override", "not-needed", *YES)
+        assert [one["node"] for one in cluster.data("retired", "list")["items"]] == [1, 2, 2]
 
         fake_ssh.program(tmp_path / "bin", "df", "echo; echo disk 1000 900 100 90% /")
         refused = cluster.raftctl("-o", "json", "rejoin-node", "1", *YES)

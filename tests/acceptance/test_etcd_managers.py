@@ -37,6 +37,9 @@ def test_a_member_is_rebuilt_and_all_are_restored_by_the_script_of_its_service_m
             etcdutl = str(CURRENT.with_name("etcdutl"))
             restored = cluster.data("backup", "restore", receipt["backup"], "--etcdutl", etcdutl, "--yes", "--confirm", "cp")
             assert len([*tmp_path.glob(f"m?/{restored['retired']}/snap/db")]) == 3
+            assert cluster.data("retired", "remove", *YES)["items"] == []  # the restore has made both kinds the only copy
+            cluster.done("retired", "remove", restored["retired"], "--override", "not-needed", *YES)
+            assert [path.parent.name for path in tmp_path.glob("m?/retired-*")] == ["m2"]
 
 
 @needs_etcd

@@ -1,8 +1,9 @@
-"""`history`, `member set-address` and `backup verify` on each installed version of etcd."""
+"""`history`, `retired`, `member set-address` and `backup verify` on each installed version of etcd."""
 
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ import pytest
 
 from raftctl.client.etcd.messages import members_of, range_of
 from raftctl.cluster.command_record import RECORDS_KEPT
+from raftctl.runbook.etcd.static_pod import DATA_SCRIPT
 from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.etcd_cluster import OTHER_PROGRAMS, PROGRAM, YES, EtcdCluster, environment, needs_etcd, needs_etcdctl
 from tests.ports import free_ports
@@ -148,3 +150,91 @@ def test_a_snapshot_shows_its_revision_and_its_present_keys(alone: EtcdCluster, 
     command = [sys.executable, "-m", "raftctl", "backup", "verify", "-"]
     piped = subprocess.run(command, input=file.read_bytes(), env=environment(tmp_path), capture_output=True, check=True)
     assert b"revision 64 with 19 keys" in piped.stdout
+
+
+REBUILT, RESTORED, UNDONE = "retired-20260301T000000Z", "retired-20260201T000000Z-17", "undone-20260101T000000Z-5"
+BEFORE_RESTORE = "retired-20260101T000000Z"
+
+
+def retire(cluster: EtcdCluster, *names: str) -> Path:
+    for name in names:
+        (cluster.folder / "m1" / name / "snap").mkdir(parents=True)
+        (cluster.folder / "m1" / name / "snap/db").write_bytes(b"x" * 100_000)
+    return cluster.folder / "m1"
+
+
+def names_in(folder: Path) -> set[str]:
+    return {path.name for path in folder.iterdir()} - {"member"}
+
+
+def test_only_data_that_holds_no_lost_write_is_deleted(tmp_path: Path, program: Path):
+    with EtcdCluster(tmp_path, 1, ("--wal-dir", str(tmp_path / "logs/wal")), program=program) as cluster:
+        cluster.form()
+        data = retire(cluster, REBUILT, RESTORED, UNDONE, BEFORE_RESTORE, f"{UNDONE}.keep", f"deleting-{UNDONE}1")
+        (data / "retired-20270101T000000Z").symlink_to("member")
+        logs = [shutil.copytree(data / REBUILT, tmp_path / f"logs/wal.{name}") for name in (REBUILT, RESTORED)]
+        items = {one["name"]: one for one in cluster.data("retired", "list", "--driver", "local")["items"]}
+        assert [name for name, one in items.items() if one["kept"]] == [BEFORE_RESTORE, RESTORED]
+        assert items[REBUILT]["size_bytes"] == 2 * items[UNDONE]["size_bytes"] > 200_000
+        assert refused_by(cluster, "retired", "remove", RESTORED, "--driver", "local") == ["not-needed"]
+        cluster.done("retired", "remove", "--driver", "local", *YES)
+        assert names_in(data) == {RESTORED, BEFORE_RESTORE, f"{UNDONE}.keep", "retired-20270101T000000Z"}
+        assert ([log.exists() for log in logs], commands(cluster)) == ([False, True], ["retired remove --driver local"])
+
+
+def test_retired_data_stays_while_the_present_data_is_in_doubt(tmp_path: Path, program: Path):
+    with EtcdCluster(tmp_path, program=program) as cluster:
+        cluster.form()
+        cluster.add_driver()
+        data = retire(cluster, REBUILT)
+        remove = ("retired", "remove", "--node", "m1", "--driver", "local")
+        put(cluster, "key", "intact-value")
+        cluster.damage(3, b"intact-value", b"broken-value", blamed=3)
+        assert "data-agrees" in refused_by(cluster, *remove)
+        cluster.stop(3)
+        cluster.wait_until_settled(2)
+        assert "voters-up" in refused_by(cluster, *remove)
+        assert names_in(data) == {REBUILT}
+
+
+def test_retired_data_stays_if_the_cluster_has_started_empty(alone: EtcdCluster):
+    put(alone, "key")
+    alone.done("status")
+    alone.kill(1)
+    (alone.folder / "m1/member").rename(alone.folder / "m1" / REBUILT)
+    alone.start()
+    alone.wait_until_settled(1)
+    alone.done("defragment", *YES)  # its record would bring the revision back
+    assert refused_by(alone, "retired", "remove", "--driver", "local") == ["revision-kept"]
+
+
+def test_a_person_gets_a_command_that_deletes_only_beside_a_running_member(alone: EtcdCluster):
+    data = retire(alone, REBUILT, UNDONE)
+    assert "retired remove NAME --node 1" in alone.raftctl("retired", "list").stderr
+    result = alone.raftctl("-o", "json", "retired", "remove", REBUILT, "--node", "1", *YES)
+    assert (result.returncode, names_in(data)) == (9, {REBUILT, UNDONE}), result
+    [words] = json.loads(result.stdout or result.stderr)["hint_commands"]
+
+    def delete(name: str) -> int:
+        return subprocess.run([{"DATA-DIR": data, REBUILT: name}.get(one, one) for one in words], check=False).returncode
+
+    assert [delete(name) for name in (REBUILT, REBUILT, "member", f"{UNDONE}/../member")] == [0, 0, 1, 1]
+    alone.kill(1)
+    assert (delete(UNDONE), names_in(data), (data / "member/snap/db").exists()) == (1, {UNDONE}, True)
+
+
+@pytest.mark.parametrize(
+    "fault", ["exit 1", "exit 0", '"$@"; exit 1', 'rm() { exit 1; }; script=$2; shift 2; . "$script"', "kill -9 $PPID"]
+)
+def test_a_deletion_that_fails_at_any_point_is_finished_by_repeating_it(tmp_path: Path, fault: str):
+    with EtcdCluster(tmp_path, 1) as cluster:
+        cluster.form()
+        data = retire(cluster, REBUILT)
+        verbs = {"stop": "false", "start": "false", "check": f"sh {DATA_SCRIPT} check - {data}"}
+        cluster.add_commands(verbs | {"delete": f"sh {tmp_path}/delete sh {DATA_SCRIPT} delete {{retired}} {data}"})
+        (tmp_path / "delete").write_text(fault, "utf-8")
+        assert cluster.raftctl("retired", "remove", *YES).returncode != 0
+        assert (names_in(data) == {f"deleting-{REBUILT}"}) == fault.startswith("rm")
+        (tmp_path / "delete").write_text('"$@"', "utf-8")
+        cluster.done("retired", "remove", *YES)
+        assert names_in(data) == set()

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.perform import approve
+from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.actions.reports.node_reports import Reports
 from raftctl.advice import Advice, Command, see
+from raftctl.checks.etcd.rebuild import data_agrees
+from raftctl.checks.etcd.revision import revision_kept
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.checks.member_rules import check_intact_copy
 from raftctl.cluster.models import Retired
 from raftctl.cluster.observation import Observation
-from raftctl.commands.options import OnlyNodeOption, argument
+from raftctl.commands.options import OnlyNodeOption, argument, option
+from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.tables import Column, Table
+from raftctl.runbook.etcd.retired import RetiredOnMachines
 from raftctl.runbook.lock import StoredLock, is_over, read_lock
 from raftctl.runbook.past_runs import latest_resumable_run_id
 from raftctl.session import Session
@@ -27,9 +33,12 @@ _Directories = list[tuple[int, Retired]]
 """Retired directories, each with the id of its node. `Retired.kept` says why one is still needed, or is None."""
 
 
-def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
+_DriverOption = Annotated[str | None, option("--driver DRIVER", "On etcd: how to reach the members' machines.")]
+
+
+def list_retired(session: Session, node: OnlyNodeOption = None, driver: _DriverOption = None) -> None:
     """List the old data that wipes and recoveries moved aside."""
-    directories, _ = _list_directories(session, session.observe(), node)
+    directories, _ = _list_directories(session, session.observe(), node, _machines(session, driver))
     columns = [Column("NODE", right=True), Column("NAME"), Column("SIZE", right=True), Column("REASON", spare=1)]
     rows = [[str(node_id), one.name, human_bytes(one.size_bytes), one.reason] for node_id, one in directories]
     view: list[Table | str] = [Table(columns, rows)] if rows else ["No retired data."]
@@ -45,6 +54,7 @@ def remove(
         list[str] | None, argument("[NAME]...", "Directories to delete; default: all that are no longer needed.")
     ] = None,
     node: OnlyNodeOption = None,
+    driver: _DriverOption = None,
 ) -> None:
     """Delete retired data.
 
@@ -52,7 +62,8 @@ def remove(
     write is never deleted. The exit code is 10 if a node was skipped.
     """
     observed = session.observe_with_leader()
-    directories, have_all_answered = _list_directories(session, observed, node)
+    machines = _machines(session, driver, (names or ()) if node else ())
+    directories, have_all_answered = _list_directories(session, observed, node, machines)
     if names:
         chosen = _named(directories, names)
         kept_lines = _kept_lines(chosen)
@@ -61,27 +72,37 @@ def remove(
         chosen = [(node_id, one) for node_id, one in directories if one.kept is None]
         kept_lines = _kept_lines(directories)
         objections = []
-    rules = [*_rules(session, observed), _not_needed(objections)]
+    if machines:
+        machines.check_commands({node_id for node_id, _ in chosen})
+    rules = _rules(session, observed, objections) if chosen else []
     plan = _plan(observed.cluster, chosen, kept_lines, rules)
 
     def plan_again(now: Observation) -> Plan:
         """Judge the chosen directories, some of which may be needed by now."""
         chosen_names = {(node_id, one.name) for node_id, one in chosen}
-        listed, _ = _list_directories(session, now, node)
+        listed, _ = _list_directories(session, now, node, machines)
         latest = [(node_id, one) for node_id, one in listed if (node_id, one.name) in chosen_names]
-        return msgspec.structs.replace(plan, findings=[*_rules(session, now), _not_needed(_kept_lines(latest))])
+        return msgspec.structs.replace(plan, findings=_rules(session, now, _kept_lines(latest)))
 
     if not approve(session, msgspec.structs.replace(plan, again=plan_again)):
         return
     session.changes.check_with = Command("retired list")
     for node_id, one in chosen:
         session.deadline.restart()
-        session.engine.remove_retired(node_id, cluster=observed.cluster, retired=one.name)
+        if machines:
+            machines.delete(node_id, one.name)
+        else:
+            session.engine.remove_retired(node_id, cluster=observed.cluster, retired=one.name)
         session.output.note(f"node {node_id}: {printable(one.name)} deleted")
     view = [f"deleted: {_amount(chosen)}" if chosen else "nothing to delete", *map(session.output.prose, kept_lines)]
     session.output.show("retired-removed", plan.details, view, names=[one.name for _, one in chosen])
     if not have_all_answered:
         session.exit_code = ExitCode.DEGRADED
+
+
+def _machines(session: Session, driver: str | None, typed: Sequence[str] = ()) -> RetiredOnMachines | None:
+    """Return what reaches the directories on etcd. A node of raft_engine lists and deletes them itself."""
+    return RetiredOnMachines(session, driver, typed) if session.settings.engine is Engine.ETCD else None
 
 
 def _named(directories: _Directories, names: list[str]) -> _Directories:
@@ -98,7 +119,7 @@ def _plan(cluster: str, chosen: _Directories, kept_lines: list[str], rules: list
         cluster=cluster,
         tier=Effect(deleted=len(chosen)).tier,
         has_work=bool(chosen),
-        findings=rules if chosen else (),
+        findings=rules,
         steps=[*(f"node {node_id}: delete {printable(one.name)}" for node_id, one in chosen), *kept_lines],
         details={"items": _items(chosen)},
     )
@@ -106,19 +127,34 @@ def _plan(cluster: str, chosen: _Directories, kept_lines: list[str], rules: list
 
 def _amount(directories: _Directories) -> str:
     count = len(directories)
-    size = human_bytes(sum(one.size_bytes for _, one in directories))
-    return f"{count} retired {by_count(count, 'directory', 'directories')} ({size})"
+    size = sum(one.size_bytes for _, one in directories)  # 0 on a machine that only a person reaches
+    return f"{count} retired {by_count(count, 'directory', 'directories')}" + (f" ({human_bytes(size)})" if size else "")
 
 
-def _not_needed(objections: list[str]) -> Finding:
-    return finding("not-needed", not objections, "; ".join(objections) or "not needed", "nothing needs it")
+def _rules(session: Session, observed: Observation, objections: list[str]) -> list[Finding]:
+    """Return the rules for a deletion. `objections` say why some of the chosen directories are needed."""
+    return [
+        _voters_are_up(observed),
+        *_intact_copy_remains(session, observed),
+        _no_unfinished_run(session, observed),
+        _not_needed(objections, is_known=not observed.is_etcd),
+    ]
 
 
-def _rules(session: Session, observed: Observation) -> list[Finding]:
-    """Return the rules that the whole cluster must meet. Each node decides itself whether an undo still needs
-    a directory.
-    """
-    return [_voters_are_up(observed), *check_intact_copy(observed, leaving=()), _no_unfinished_run(session, observed)]
+def _not_needed(objections: list[str], *, is_known: bool) -> Finding:
+    """Return the rule that no chosen directory is kept. Only a node of raft_engine knows what its directories hold."""
+    hint = "" if is_known else "if you need none of those writes, add --override not-needed"
+    measured = "; ".join(objections) or "not needed"
+    return finding("not-needed", not objections, measured, "nothing needs it", hint=hint, overridable=not is_known)
+
+
+def _intact_copy_remains(session: Session, observed: Observation) -> list[Finding]:
+    """Return the rules that the present data is intact. No member of etcd knows of its own damage or loss."""
+    if not observed.is_etcd:
+        return check_intact_copy(observed, leaving=())
+    voters = [node for node in observed.membership.voters if observed.status(node)]
+    hashes = session.etcd.digests(voters, None, wait_s=session.deadline.server_wait_s(WAIT_S_MAX))
+    return [revision_kept(observed), data_agrees(hashes, "the voters have the same data")]
 
 
 def _voters_are_up(observed: Observation) -> Finding:
@@ -151,7 +187,9 @@ def _unfinished_run_id(session: Session, observed: Observation, lock: StoredLock
     return latest_resumable_run_id(session, observed)
 
 
-def _list_directories(session: Session, observed: Observation, node: int | None) -> tuple[_Directories, bool]:
+def _list_directories(
+    session: Session, observed: Observation, node: int | None, machines: RetiredOnMachines | None
+) -> tuple[_Directories, bool]:
     """Return the directories with their nodes, and whether every chosen node has listed its directories."""
     if node is not None:
         if (report := observed.report(node)) is None:
@@ -159,7 +197,7 @@ def _list_directories(session: Session, observed: Observation, node: int | None)
         if report.status is None:
             raise CtlError("unreachable", f"node {node} {report.silence}")
         observed = Observation(nodes=(report,))
-    reports = Reports(observed, "retired data", session.engine.retired)
+    reports = Reports(observed, "retired data", machines.list if machines else session.engine.retired)
     reports.require_any(session)
     return [(node_id, one) for node_id, reply in reports.found.items() for one in reply.items], not reports.missing
 

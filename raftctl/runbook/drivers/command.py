@@ -115,9 +115,13 @@ def check_templates(
             words = verb_words(entry, node, verb, dummy_values)
             programs[f"{verb} of node {node}"] = words[0]
         elif verb in required:
-            message = f"the driver command needs contexts.{context}.nodes.{node}.{verb}"
-            raise CtlError("config", message, hint=f"for example: {verb} = {example!r}")
+            raise missing_command(context, node, verb, example)
     return programs
+
+
+def missing_command(context: str, node: int, verb: str, example: str) -> CtlError:
+    message = f"the driver command needs contexts.{context}.nodes.{node}.{verb}"
+    return CtlError("config", message, hint=f"for example: {verb} = {example!r}")
 
 
 def _uses_placeholder(entry: NodeEntry, name: str) -> bool:
@@ -133,7 +137,7 @@ def time_limit_s(entry: NodeEntry) -> float:
 
 def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
     """Warn once about each command of a node that may expect a shell."""
-    for verb in (*_VERBS, "load"):
+    for verb in (*_VERBS, "load", "delete"):
         for warning in doubts_about(getattr(entry, verb) or "", _NAMES, f"{verb} of node {node}"):
             if warning not in output.warnings:
                 output.warn(warning)

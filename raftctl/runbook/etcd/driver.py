@@ -39,7 +39,7 @@ from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.listening import accepts_connections
 from raftctl.errors import CtlError, usage
 from raftctl.runbook.drivers.bystanders import sparing_others
-from raftctl.runbook.drivers.command import REPORT_LINE, check_templates, time_limit_s, warn_of_templates
+from raftctl.runbook.drivers.command import REPORT_LINE, check_templates, missing_command, time_limit_s, warn_of_templates
 from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
 from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember
@@ -62,6 +62,7 @@ _EXAMPLES: Final = {
     "start": _EXAMPLE_SCRIPT + " start {initial_cluster}",
     "load": _EXAMPLE_SCRIPT + " load {retired}",
     "restore": _EXAMPLE_SCRIPT + " restore {retired}",
+    "delete": _EXAMPLE_SCRIPT + " delete {retired}",
 }
 """Example commands, with the arguments that the scripts in `examples/etcd/` take."""
 _DATA_SCRIPT_VERBS: Final = frozenset({"load", "restore"})
@@ -96,6 +97,12 @@ def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool
         check_templates(entry, node, wipes=wipes, loads=loads, examples=_EXAMPLES, context=context)
         warn_of_templates(session.output, entry, node)
     return name
+
+
+def require_command(session: Session, node: int, verb: str) -> None:
+    """Raise `config` if a member of the driver `command` has no command for a verb."""
+    if getattr(session.settings.node(node), verb) is None:
+        raise missing_command(session.settings.context_name or "NAME", node, verb, _EXAMPLES[verb])
 
 
 class MemberDriver:

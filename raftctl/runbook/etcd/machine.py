@@ -1,6 +1,6 @@
 """A member of etcd as its driver sees it: where the member runs, the command of each verb, and whether the commands work.
 
-A *verb* is one thing that a driver does to a member: `check`, `stop`, `wipe`, `load`, `restore` or `start`.
+A *verb* is one thing that a driver does to a member: `check`, `stop`, `wipe`, `load`, `restore`, `delete` or `start`.
 The drivers are:
 
 - `ssh`: raftctl runs its shipped scripts on the member's machine.
@@ -49,7 +49,13 @@ DRIVERS_WORK: Final = "drivers-work"
 _CHECK_S: Final = 20.0
 _COMMENT: Final = re.compile(r"^ *#.*\n", re.MULTILINE)
 """Matches a line of a script that has only a comment."""
-_ARGUMENTS: Final = {"start": "initial_cluster", "wipe": "retired", "load": "retired", "restore": "retired"}
+_ARGUMENTS: Final = {
+    "start": "initial_cluster",
+    "wipe": "retired",
+    "load": "retired",
+    "restore": "retired",
+    "delete": "retired",
+}
 """For each verb that takes an argument, the placeholder whose value it takes."""
 
 
@@ -153,7 +159,7 @@ class Machine(msgspec.Struct, frozen=True):
 
     def words(self, session: Session, verb: str, values: Mapping[str, str]) -> list[str]:
         """Return the command of a verb. The drivers `local` and `manual` have commands only for `check`,
-        `load` and `restore`.
+        `load`, `restore` and `delete`.
 
         Args:
             values: The placeholders that the run knows. They include `member_id` only for a member that joins

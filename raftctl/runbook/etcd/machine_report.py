@@ -11,12 +11,13 @@ all three. It reports a fault that prevents only some of them in one of these li
     cannot-join      prevents a rebuild
     cannot-write     prevents a restore and a rebuild
 
-Each line `changes` names a file that a rebuild edits.
+Each line `changes` names a file that a rebuild edits. The line `retired` has `NAME:KIB` for each directory of old data.
 """
 
 from __future__ import annotations
 
 import base64
+import re
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -110,6 +111,13 @@ class MachineReport:
         if self.manifest is not None:
             _check_manifest(self.manifest, name, needs)
             self._check_directories(self.manifest)
+
+    def retired_bytes(self) -> dict[str, int]:
+        """Return the size of each directory of old data, or raise `command_failed` if the machine does not list them."""
+        if "retired" not in self._values:
+            why = self._values.get("cannot-load") or "its `check` needs the present etcd-data.sh"
+            raise CtlError("command_failed", f"the data directory of node {self._node} was not read: {printable(why)}")
+        return {name: int(kib) * 1024 for name, kib in re.findall(r"(\S+):(\d{1,18})", self._values["retired"])}
 
     def _check_identity(self, name: str, peer_url: str | None, needs: Needs) -> None:
         """Refuse the run if the report comes from the machine of another member."""

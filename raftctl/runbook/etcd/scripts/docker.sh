@@ -55,7 +55,7 @@ need_container() {
 }
 
 case ${1:-} in
-wipe | load | restore) [ -z "$unknown" ] || fail "$unknown" ;;
+wipe | load | restore | delete) [ -z "$unknown" ] || fail "$unknown" ;;
 esac
 case ${1:-} in
 check)
@@ -85,7 +85,7 @@ wipe)
     echo "there is no $DATA_DIR/member"
   fi
   ;;
-load | restore) exec sh "$exchange" "$1" "${2:-}" "$DATA_DIR" ;;
+load | restore | delete) exec sh "$exchange" "$1" "${2:-}" "$DATA_DIR" ;;
 start)
   if [ -z "${2:-}" ] || [ -n "$fixed" ]; then
     exec docker start "$CONTAINER"
@@ -96,7 +96,7 @@ start)
     etcd --data-dir /data $ETCD_OPTIONS --initial-cluster "$2" --initial-cluster-state existing
   ;;
 *)
-  echo "usage: $0 check | stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
+  echo "usage: $0 check | stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED | delete RETIRED" >&2
   exit 2
   ;;
 esac

@@ -5,8 +5,9 @@
 #   etcd-data.sh check - DATA-DIR [WAL-DIR]                  changes nothing, and reports to raftctl
 #   etcd-data.sh load RETIRED DATA-DIR [WAL-DIR] < ARCHIVE   renames `member` to RETIRED, and unpacks the new one
 #   etcd-data.sh restore RETIRED DATA-DIR [WAL-DIR]          undoes that
+#   etcd-data.sh delete RETIRED DATA-DIR [WAL-DIR]           deletes old data, while etcd runs with its present data
 #
-# Nothing is deleted. A repeated load changes nothing: by then the member may have voted.
+# A repeated load changes nothing: by then the member may have voted.
 set -eu
 
 # The peer URL decides, because a snapshot may lack the names. The cluster may list another peer URL than the
@@ -35,7 +36,7 @@ if [ "${1:-}" = identify ]; then
   exit 0
 fi
 
-usage="usage: $0 check | load | restore RETIRED DATA-DIR [WAL-DIR]"
+usage="usage: $0 check | load | restore | delete RETIRED DATA-DIR [WAL-DIR]"
 verb=${1:?$usage} retired=${2:?$usage} data=${3:?$usage} wal=${4:-}
 
 # Renames what is there, and never onto something else: move FROM TO
@@ -63,6 +64,25 @@ report_fixed() {
   printf 'raftctl: %s=%s\n' cannot-load "$1" cannot-join "$1"
 }
 
+# Succeeds for a directory that a wipe, a load, a restore or a delete has left: is_retired NAME
+is_retired() {
+  case ${1#deleting-} in
+  retired-*[!0-9TZ-]* | undone-*[!0-9TZ-]*) false ;;
+  retired-* | undone-*) [ -d "$data/$1" ] && [ ! -L "$data/$1" ] ;;
+  *) false ;;
+  esac
+}
+
+# Prints NAME:KIB for each such directory. The size includes the log that was kept apart.
+list_retired() {
+  for path in "$data"/*; do
+    name=${path##*/}
+    is_retired "$name" || continue
+    du -sk "$path" ${wal:+"$wal.${name#deleting-}"} 2> /dev/null | awk -v name="$name" '
+      { kib += $1 } END { printf "%s:%d ", name, kib }'
+  done
+}
+
 wal=${wal%/}
 [ "$wal" != "${data%/}/member/wal" ] || wal=
 if [ "$verb" = check ]; then
@@ -79,6 +99,25 @@ if [ "$verb" = check ]; then
   done
   df -Pk "$(nearest "$data")" | awk 'NR == 2 { print "raftctl: free-kib=" $(NF - 2) }'
   [ -z "$wal" ] || df -Pk "$(nearest "$wal")" | awk 'NR == 2 { print "raftctl: wal-free-kib=" $(NF - 2) }'
+  [ ! -r "$data" ] || [ ! -x "$data" ] || echo "raftctl: retired=$(list_retired)"
+  exit 0
+fi
+
+if [ "$verb" = delete ]; then
+  if [ ! -e "$data/member/snap/db" ] || flock --nonblock "$data/member/snap/db" true; then
+    echo "etcd is not running on $data, so $retired may still be needed" >&2
+    exit 1
+  fi
+  doomed=deleting-${retired#deleting-} # a part of the data must not pass for all of it
+  ! is_retired "$retired" || move "$data/$retired" "$data/$doomed"
+  if is_retired "$doomed"; then
+    sync "$data"
+    rm -rf ${wal:+"$wal.${doomed#deleting-}"} "${data:?}/$doomed"
+  fi
+  if [ -e "$data/$retired" ]; then
+    echo "$data/$retired was not deleted" >&2
+    exit 1
+  fi
   exit 0
 fi
 

@@ -111,9 +111,9 @@ retire() {
 }
 
 case ${1:-} in
-check | stop | load | restore | wipe | start) ;;
+check | stop | load | restore | delete | wipe | start) ;;
 *)
-  echo "usage: $0 check | stop | wipe [RETIRED] | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
+  echo "usage: $0 check | stop | wipe [RETIRED] | start INITIAL-CLUSTER | load RETIRED | restore RETIRED | delete RETIRED" >&2
   exit 2
   ;;
 esac
@@ -155,9 +155,9 @@ stop)
   [ ! -e "$data/member/snap/db" ] || flock "$data/member/snap/db" true
   [ "${2:-}" = --quiet ] || report
   ;;
-load | restore)
+load | restore | delete)
   # etcd-data.sh looks at the lock itself: a repeated load must pass.
-  [ "$pod" = "$ASIDE" ] || fail "$MANIFEST is in place: the member must be stopped first"
+  [ "$1" = delete ] || [ "$pod" = "$ASIDE" ] || fail "$MANIFEST is in place: the member must be stopped first"
   need_directories
   need_no_copy
   exec sh "$exchange" "$1" "${2:-}" "$data" "$wal"

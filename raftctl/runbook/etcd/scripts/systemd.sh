@@ -573,9 +573,9 @@ retire() {
 # -- the verbs ---------------------------------------------------------------------------------------------------------
 
 case ${1:-} in
-check | stop | wipe | start | load | restore) ;;
+check | stop | wipe | start | load | restore | delete) ;;
 *)
-  echo "usage: $0 check | stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
+  echo "usage: $0 check | stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED | delete RETIRED" >&2
   exit 2
   ;;
 esac
@@ -612,7 +612,7 @@ wipe)
   fi
   retire "$data/member" "$data/retired-$now"
   ;;
-load | restore)
+load | restore | delete)
   [ -z "$unknown" ] || fail "$unknown"
   exec sh "$exchange" "$1" "${2:-}" "$data" "$wal"
   ;;
