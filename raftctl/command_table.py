@@ -127,7 +127,10 @@ _NODE: Final = "Name, number or id of the member."
 _DRIVER: Final = "How to stop and start a member: ssh, kubeadm, command, local or manual. Default: from the context."
 _MEMBER: Final = {"URL": "NAME=PEER-URL", "HOST...": "NAME=PEER-URL"}
 _RETIRED: Final = Works(
-    options={"driver": "How to reach the machines: ssh, kubeadm, command, local or manual. Default: from the context."},
+    options={
+        "node": "Only this member; default: all.",
+        "driver": "How to reach the machines: ssh, kubeadm, command, local or manual. Default: from the context.",
+    },
     adds={"driver": Unsupported("the nodes manage their retired data themselves; leave out --driver")},
 )
 _COMPACT: Final = Advice(

@@ -86,6 +86,11 @@ class UnconfirmedChanges:
             record, self.on_begin = self.on_begin, lambda: None
             record()
 
+    def record_at_end(self) -> None:
+        """Note a change that needs no earlier record, such as a restore, which would replace that record."""
+        self.is_notable = True
+        self.begin(records_first=False)
+
     def begin_on_machine(self) -> None:
         """Note that a change is about to begin which no request shows, such as a command over ssh."""
         self._on_change()

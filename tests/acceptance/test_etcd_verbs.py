@@ -11,11 +11,21 @@ from pathlib import Path
 
 import pytest
 
-from raftctl.client.etcd.messages import members_of, range_of
+from raftctl.client.etcd.messages import header_of, members_of, range_of
 from raftctl.cluster.command_record import RECORDS_KEPT
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT
 from tests.acceptance.cluster import DEADLINE_S, wait_until
-from tests.acceptance.etcd_cluster import OTHER_PROGRAMS, PROGRAM, YES, EtcdCluster, environment, needs_etcd, needs_etcdctl
+from tests.acceptance.etcd_cluster import (
+    CURRENT,
+    OTHER_PROGRAMS,
+    PROGRAM,
+    YES,
+    EtcdCluster,
+    environment,
+    needs_etcd,
+    needs_etcdctl,
+    needs_etcdutl,
+)
 from tests.ports import free_ports
 
 pytestmark = [needs_etcd, needs_etcdctl, pytest.mark.full]
@@ -150,6 +160,22 @@ def test_a_snapshot_shows_its_revision_and_its_present_keys(alone: EtcdCluster, 
     command = [sys.executable, "-m", "raftctl", "backup", "verify", "-"]
     piped = subprocess.run(command, input=file.read_bytes(), env=environment(tmp_path), capture_output=True, check=True)
     assert b"revision 64 with 19 keys" in piped.stdout
+
+
+@needs_etcdutl
+def test_a_restore_is_recorded_in_the_new_cluster_and_its_old_data_is_kept(alone: EtcdCluster, tmp_path: Path):
+    file = str(tmp_path / "cp.db")
+    put(alone, "key")
+    alone.done("snapshot", "save", file)
+    etcdutl = str(CURRENT.with_name("etcdutl"))
+    restored = alone.data("backup", "restore", file, "--driver", "local", "--etcdutl", etcdutl, *YES)
+    assert [(one["run"], one["outcome"]) for one in alone.data("history")["items"]] == [(restored["run"], "done")]
+    [old] = alone.data("retired", "list", "--driver", "local")["items"]
+    assert (old["name"], bool(old["kept"])) == (restored["retired"], True)
+    alone.done("snapshot", "save", file)
+    figures = alone.data("backup", "verify", file)
+    everything = alone.ask(1, "KV/Range", {1: b"\0", 2: b"\0"}, DEADLINE_S)
+    assert (figures["revision"], figures["keys"]) == (header_of(everything).revision, range_of(everything).count)
 
 
 REBUILT, RESTORED, UNDONE = "retired-20260301T000000Z", "retired-20260201T000000Z-17", "undone-20260101T000000Z-5"

@@ -451,6 +451,8 @@ class MemberDriver:
             The command's output, which is empty if raftctl has run no command.
         """
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
+        if verb != "check":
+            self._run.session.changes.record_at_end()
         if self.machine.needs_person:
             redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
             self._print_command(verb, values, redirection)

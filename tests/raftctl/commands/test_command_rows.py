@@ -34,6 +34,8 @@ UNSUPPORTED = {
     "etcd backup save --stale": 0,
     "etcd backup save --skip-damaged": 0,
     "raft rejoin-node --backup": 2,
+    "raft retired list --driver": 2,
+    "raft retired remove --driver": 2,
     **{f"raft backup restore --{name}": 2 for name in ("from-survivor", "driver", "etcdutl", "bump-revision")},
 }
 """The exit code of each option that an engine does not have."""

@@ -79,6 +79,14 @@ def test_a_damaged_database_raises_nothing():
         assert len(members_in(bytes(data[: generator.randrange(2 * len(data))]))) <= 1000
 
 
+def test_a_snapshot_whose_keys_cannot_be_read_is_verified_with_a_warning(raftctl, tmp_path):
+    data = bytearray(database())
+    data[16:20] = bytes.fromhex("edda0ced")
+    (tmp_path / "cp.db").write_bytes(data + hashlib.sha256(data).digest())
+    result = raftctl(f"backup verify {tmp_path}/cp.db -o json")
+    assert (result.data["keys"], "not counted" in result.document["warnings"][0]) == (None, True)
+
+
 def test_keep_deletes_no_recent_backup_after_the_revision_went_back(tmp_path):
     tmp_path = tmp_path.resolve()
     paths = [
