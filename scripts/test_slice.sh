@@ -2,7 +2,7 @@
 # test_slice.sh PYTHON lowest|pinned|newest: runs the demo and the tests that depend most on libraries and on the interpreter, in an
 # environment of its own. `lowest` installs each dependency of the package at the lowest version that pyproject.toml allows,
 # and `newest` at its newest release, whatever the upper bound. With SLICE=bytecode, only the tests of the code that reads
-# bytecode run.
+# bytecode or syntax trees run.
 set -eu
 cd "$(dirname "$0")/.."
 python=$1
@@ -23,6 +23,7 @@ fi
 
 "$home/bin/python" -m pytest -q --tier quick --tier slow \
     tests/recipes/test_escapes.py tests/recipes/test_influence.py tests/recipes/test_influence_property.py tests/recipes/test_uses.py
+"$home/bin/python" -m pytest -q --tier quick --tier slow tests/recipes/test_fingerprints.py tests/recipes/test_unrepeatable.py
 [ "${SLICE:-}" != bytecode ] || exit 0
 
 "$home/bin/python" -m pytest -q -n 4 --dist worksteal --tier quick --tier slow \

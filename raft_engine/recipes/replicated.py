@@ -60,6 +60,7 @@ from raft_engine.recipes.definition.calls import (
 )
 from raft_engine.recipes.definition.copies import detached
 from raft_engine.recipes.definition.defaultdicts import defaultdicts_of, insertions_undone
+from raft_engine.recipes.definition.fingerprints import check_repeatable
 from raft_engine.recipes.definition.reach import note_definition
 from raft_engine.recipes.definition.styles import styled
 from raft_engine.recipes.definition.tracking import Tracker
@@ -398,6 +399,7 @@ class Replicated(ServedMachine):
     def raft_prepare(self) -> None:
         if "raft_state" not in vars(self):
             raise TypeError(f"{type(self).__name__}.__init__ must call super().__init__() first")
+        check_repeatable(type(self))
         self._raft_tracker = self.raft_state.tracker
         self._raft_in_context(lambda: None)  # the first call records `_raft_decimal`
 

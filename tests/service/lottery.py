@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-import random
+import itertools
+import os
 
 from raft_engine.recipes import Replicated, command
+
+_TICKETS = itertools.count(os.getpid() << 16)
+"""A source of difference that the check at the start of a node does not know."""
 
 
 class Lottery(Replicated):
@@ -12,7 +16,7 @@ class Lottery(Replicated):
 
     @command
     def draw(self) -> None:
-        self.ticket = random.random()
+        self.ticket = float(next(_TICKETS))
 
 
 def edited() -> Lottery:

@@ -1,16 +1,42 @@
-"""Gives each command a *fingerprint* of the source text that decides its effect."""
+"""Gives each command a *fingerprint* of the source text that decides its effect.
+
+**It covers** the command with its defaults and decorators, and all that it names, at any depth, in the application's own
+modules. Those are all modules except the standard library, this library, and installed distributions other than the class's.
+
+- Methods, properties and `ClassVar` constants of the class, also through `super()`.
+- Functions, whole classes and constants. A constant is the text of the statements that assign or fill it, and never its value.
+- Of stored objects and arguments, the special methods, the validators, and the members whose names the command uses. Their
+  classes are found through annotations. Subclasses are found in the module of their base, in the modules of the commands,
+  and among what these modules import.
+
+**It ignores** comments, docstrings, formatting, the order of definitions, the annotations of functions and variables, the first
+values of the state, the attributes in `raft_local`, the names of the class and its modules, and the version of Python.
+
+**It cannot see** values from the environment or from files, the code of other distributions, a change that one module makes to
+another, a name that is computed at run time (except in `getattr(self, …)`), or the methods of an object that no annotation or
+name leads to. A module without source, such as a compiled one, counts like another distribution.
+
+**A command without source**, as in a class from `exec` or `type()`, has the empty string as its fingerprint, and is not checked
+for clocks and randomness.
+"""
 
 from __future__ import annotations
 
 import ast
+import contextlib
 import functools
 import hashlib
+import importlib
+import threading
 from typing import Any, Final
 
-from raft_engine.recipes.definition.reach import Application, Reach, is_field_of_class
-from raft_engine.recipes.definition.sources import Node
+from raft_engine.recipes.definition.reach import Application, Reach
+from raft_engine.recipes.definition.sources import FUNCTIONS, Node
+from raft_engine.recipes.definition.unrepeatable import why_unrepeatable
 
-_IGNORED_FIELDS: Final = ("ctx", "kind", "type_comment", "type_params", "returns", "annotation", "simple")
+_IGNORED_FIELDS: Final = ("ctx", "kind", "type_comment", "type_params", "returns", "annotation")
+_lock: Final = threading.Lock()
+"""Ensures that each module has one tree, because the walk compares nodes by their identity."""
 
 
 def fingerprints_of(cls: type) -> dict[str, str]:
@@ -18,57 +44,92 @@ def fingerprints_of(cls: type) -> dict[str, str]:
     return _examined(cls)[0]
 
 
-def _examined(cls: Any) -> tuple[dict[str, str], str]:
+def check_repeatable(cls: type) -> None:
+    """Check that no command of a class names a clock or a source of randomness.
+
+    Raises:
+        TypeError: One does. The text names each place and its replacement.
+    """
+    if problems := _examined(cls)[1]:
+        raise TypeError(f"{cls.__name__}: a command must have the same effect on every node, but " + ";\n".join(problems))
+
+
+def _examined(cls: Any) -> tuple[dict[str, str], list[str]]:
+    """Return the fingerprints of a class, and the reasons to refuse it."""
     if "_raft_examined" not in vars(cls):
-        application = Application(cls)
-        reaches = {name: Reach(application, name) for name, one in cls._raft_commands.items() if not one.is_built_in}
-        text = functools.cache(lambda piece: _hash(_canonical(piece, application)))
-        fingerprints = {}
-        for command, reach in reaches.items():
-            lines = {
-                f"{text(user)} {name} {''.join(map(text, pieces))}"
-                for user, name, pieces in reach.links
-                if any(map(text, pieces))
-            }
-            fingerprints[command] = "" if reach.lacks_source else _hash("\n".join(sorted(lines)))[:12]
-        cls._raft_examined = fingerprints, ""
-    examined: tuple[dict[str, str], str] = cls._raft_examined
-    return examined
+        commands = sorted(name for name, command in cls._raft_commands.items() if not command.is_built_in)
+        with _lock:
+            application = Application(cls)
+            digest = functools.cache(lambda piece: _hash(_canonical(piece, application)))
+            fingerprints = {name: _fingerprint(Reach(application, name, is_strict=False), digest) for name in commands}
+            running = {name: Reach(application, name, is_strict=True) for name in commands}
+        # If a command were the first to import a module, a deploy might have replaced the file by then.
+        sources = {piece.source for reach in running.values() for piece in reach.pieces}
+        for module in sorted(name for source, name in application.modules.read_later.items() if source in sources):
+            with contextlib.suppress(Exception):  # the command will raise that error
+                importlib.import_module(module)
+        cls._raft_examined = fingerprints, why_unrepeatable(running)
+    return cls._raft_examined  # type: ignore[no-any-return]
+
+
+def _fingerprint(reach: Reach, digest: Any) -> str:
+    links = [(digest(user), name, "".join(map(digest, pieces))) for user, name, pieces in reach.links if pieces]
+    return "" if reach.lacks_source else _hash("\n".join(sorted({" ".join(link) for link in links if link[-1]})))[:12]
 
 
 def _hash(text: str) -> str:
     return text and hashlib.sha256(text.encode()).hexdigest()
 
 
-def _canonical(node: Node, application: Application) -> str:
+def _canonical(piece: Node, application: Application) -> str:
     """Return a text that is the same for all spellings of a piece of code, under every version of Python."""
-    inner = functools.partial(_canonical, application=application)
+    texts, todo = [], [piece] if piece and _has_effect(piece) else []
+    while todo:  # a long chain of `elif` would be too deep for recursion
+        if isinstance(item := todo.pop(), str):
+            texts.append(item)
+        else:
+            todo += reversed(_parts_of(item, application))
+    return "".join(texts)
+
+
+def _has_effect(node: Node) -> bool:
+    is_docstring = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+    is_declaration = isinstance(node, ast.AnnAssign) and not node.value and type(vars(node)["scope"]) is not ast.ClassDef
+    return not (is_docstring or is_declaration or isinstance(node, ast.Pass | ast.Import | ast.ImportFrom))
+
+
+def _parts_of(node: Node, application: Application) -> list[Node]:
+    """Return the texts and the nodes of which the canonical text of a node consists."""
     match node:
-        case list():
-            return ",".join(filter(None, map(inner, node)))
-        case ast.Expr(value=ast.Constant()) | ast.Pass() | ast.Import() | ast.ImportFrom():
-            return ""
         case ast.Constant(value=str()) | ast.JoinedStr():  # the versions of Python split an f-string differently
-            parts = getattr(node, "values", [node])
-            texts = [
-                str(one.value).encode("utf-8", "surrogatepass").hex() if type(one) is ast.Constant else inner(one)
-                for one in parts
+            parts: list[Node] = getattr(node, "values", [node])
+            return [
+                "'",
+                *(
+                    str(one.value).encode(errors="surrogatepass").hex() if type(one) is ast.Constant else one
+                    for one in parts
+                ),
+                "'",
             ]
-            return f"'{''.join(texts)}'"
         case ast.Constant():
-            return ascii(node.value)
+            return [f"{node.value:#x}" if type(node.value) is int else ascii(node.value)]
         case ast.Name() if any(node.id == cls.name for cls in application.nodes):
-            return "Replicated"
-        case ast.AnnAssign() if is_field_of_class(node, application):
-            return f"Field({inner([node.target, node.annotation, node.value])})"
+            return ["Replicated"]
+        case ast.AnnAssign() if application.is_field(node):
+            return ["Field(", node.target, node.annotation, node.value or "", ")"]
         case ast.AnnAssign():
-            return inner(ast.Assign([node.target], node.value)) if node.value else ""
+            return [ast.Assign([node.target], node.value) if node.value else ""]
         case ast.AST():
-            fields = [
-                (name, inner(value))
+            fields = {
+                name: value if isinstance(value, list) else [value]
                 for name, value in ast.iter_fields(node)
-                if name not in _IGNORED_FIELDS and value is not None
+                if value is not None
+            }
+            if isinstance(node, ast.ClassDef):
+                fields["body"] = sorted(node.body, key=lambda one: vars(one)["name"] if type(one) in FUNCTIONS else "")
+            items = [
+                (name, one) for name in sorted(fields.keys() - _IGNORED_FIELDS) for one in fields[name] if _has_effect(one)
             ]
-            return f"{type(node).__name__}({' '.join(f'{name}={text}' for name, text in sorted(fields) if text)})"
+            return [type(node).__name__, "(", *(part for name, one in items for part in (f" {name}=", one)), ")"]
         case _:
-            return ascii(node)
+            return [ascii(node)]

@@ -1,13 +1,14 @@
 """Keeps the source text of the application's modules as they were loaded, and finds what the names in it mean.
 
 A deploy may replace the files while the old code runs, so the texts are read when a replicated class is defined. They are
-parsed only when a node starts. Nothing here imports a module or looks at a value, so all processes with the same files agree.
+parsed only when a node starts. Nothing here looks at a value, so all processes with the same files agree.
 
-A *binding* is a node that gives a name its value or changes that value: a definition, a parameter, the alias of an import,
-or the name in a statement such as `FEE = 1`, `RATES["a"] = 2` or `RATES.update(more)`. Parsing adds these attributes to the nodes:
+A *binding* is a node that gives a name its value or may change that value: a definition, a parameter, the alias of an import,
+or the name in a statement such as `FEE = 1`, `RATES["a"] = 2` or `RATES.update(more)`. Parsing adds attributes to the nodes:
 
 - `parent`, `source` and `scope`, which is the module, class, function or comprehension in which the node is evaluated.
-- `bindings`, on a scope: the bindings of each of its names. The key `f()` has the calls of `f` outside of functions.
+- `bindings`, on a scope: the bindings of each of its names. Under the key `f()` are the module's own calls of `f`.
+- `is_doubtful`, on a binding whose statement may never run, or may only read the value.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ import ast
 import contextlib
 import functools
 import importlib.util
+import os
+import re
 import sys
 import warnings
-from collections import defaultdict
 from collections.abc import Iterator
 from importlib.machinery import PathFinder, SourceFileLoader
 from pathlib import Path
@@ -26,10 +28,12 @@ from typing import Any, Final
 
 Node = Any
 """A node of a syntax tree, with the attributes that parsing adds."""
-FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
-_COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
+FUNCTIONS: Final[tuple[type, ...]] = (ast.FunctionDef, ast.AsyncFunctionDef)
+_COMPREHENSIONS: Final[tuple[type, ...]] = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _CHANGING_METHODS: Final = ("add", "append", "extend", "insert", "register", "setdefault", "update")
-_LIBRARIES: Final = sys.stdlib_module_names | {"raft_engine"}
+LIBRARIES: Final = (f"{Path(ast.__file__).parent}{os.sep}", f"{Path(__file__).parents[2]}{os.sep}")
+"""The directories of the standard library and of this library."""
+_INSTALLED: Final = re.compile(r"(?:site|dist)-packages[/\\](\w+)")
 _latest: Final[dict[str, tuple[object, Source]]] = {}
 """The source of each file, with an object that is replaced when the file is imported again."""
 
@@ -37,7 +41,7 @@ _latest: Final[dict[str, tuple[object, Source]]] = {}
 class Source:
     """The text of a module. It is empty if the file cannot be read."""
 
-    def __init__(self, file: str, package: str | None, loader: object) -> None:
+    def __init__(self, file: str, package: str, loader: object) -> None:
         self.file, self.package, self.text = file, package, b""
         with contextlib.suppress(OSError):  # the module's own loader can read from an archive
             self.text = getattr(loader, "get_data", SourceFileLoader("", file).get_data)(file)
@@ -45,49 +49,54 @@ class Source:
     @functools.cached_property
     def tree(self) -> Node:
         """The module's node. Its attribute `classes` lists all classes in it."""
-        tree: Node = ast.Module([], [])
+        nodes: list[Node] = [ast.Module([], [])]
         with contextlib.suppress(SyntaxError, ValueError), warnings.catch_warnings(action="ignore"):
-            tree = ast.parse(self.text)
-        tree.parent, tree.scope, tree.source, tree.bindings = None, None, self, defaultdict(list)
-        nodes = [tree]
+            nodes = [ast.parse(self.text)]
+        nodes[0].parent, nodes[0].scope, nodes[0].source, nodes[0].bindings = None, None, self, {}
         for node in nodes:  # the list grows during the loop
             for child in _children(node):
-                is_inside = isinstance(node, _COMPREHENSIONS) or (hasattr(node, "bindings") and _is_in_body(child, node))
-                child.parent, child.scope, child.source = node, node if is_inside else node.scope, self
+                is_body = hasattr(node, "bindings") and (
+                    isinstance(child, ast.stmt) or child is getattr(node, "body", child)
+                )
+                child.parent, child.scope, child.source = node, node if is_body else node.scope, self
                 if isinstance(child, (*FUNCTIONS, ast.Lambda, ast.ClassDef, *_COMPREHENSIONS)):
-                    vars(child)["bindings"] = defaultdict(list)
+                    vars(child)["bindings"] = {}
                 nodes.append(child)
-            _bind(node)
-        for node in nodes:
-            if isinstance(node, ast.Name):
-                _bind_change(node)
-        tree.classes = [node for node in nodes if isinstance(node, ast.ClassDef)]
-        return tree
+            _bind_definition(node)
+        for name in (node for node in nodes if isinstance(node, ast.Name)):
+            _bind_change(name)
+        nodes[0].classes = [node for node in nodes if isinstance(node, ast.ClassDef)]
+        return nodes[0]
 
 
 def source_of(file: str, namespace: dict[str, Any]) -> Source:
     """Return the source of a loaded module, as it was when this function first saw that module."""
-    load = namespace.get("__spec__") or namespace
+    spec = namespace.get("__spec__")
+    load = spec or namespace
     if file not in _latest or _latest[file][0] is not load:
-        _latest[file] = load, Source(file, namespace.get("__package__"), namespace.get("__loader__"))
+        _latest[file] = load, Source(file, getattr(spec, "parent", ""), getattr(spec, "loader", None))
     return _latest[file][1]
 
 
-def loaded_sources(module: str) -> dict[str, Source]:
-    """Return the sources of the loaded modules by name. Of the installed packages, only that of `module` is read."""
-    package = module.partition(".")[0]
-    # `vars` would make a lazy module load itself.
-    namespaces = {
-        name: object.__getattribute__(loaded, "__dict__")
-        for name, loaded in sys.modules.copy().items()
-        if name.partition(".")[0] not in _LIBRARIES and issubclass(type(loaded), type(sys))
-    }
+def loaded_sources(home: str) -> dict[str, Source]:
+    """Return the sources of the loaded modules by name. Of the installed packages, only the one with the file `home` is read."""
+    own_package = _library_of(home)
     return {
         name: source_of(file, namespace)
-        for name, namespace in namespaces.items()
-        if (file := namespace.get("__file__") or "").endswith(".py")
-        and ("-packages" not in file or name.partition(".")[0] == package)
+        for name, module in sys.modules.copy().items()
+        if issubclass(type(module), type(sys))
+        # `vars` would make a lazy module load itself.
+        and isinstance(file := (namespace := object.__getattribute__(module, "__dict__")).get("__file__"), str)
+        and file.endswith(".py")
+        and _library_of(file) in (None, own_package)
     }
+
+
+@functools.cache
+def _library_of(file: str) -> str | None:
+    """Return the installed package or the one of `LIBRARIES` to which a file belongs, or None."""
+    installed = _INSTALLED.search(file)
+    return installed[1] if installed else next(filter(file.startswith, LIBRARIES), None)
 
 
 def _children(node: Node) -> list[Node]:
@@ -95,40 +104,34 @@ def _children(node: Node) -> list[Node]:
     return [child for child in ast.iter_child_nodes(node) if child._fields or isinstance(child, ast.stmt)]
 
 
-def _is_in_body(child: Node, scope: Node) -> bool:
-    return isinstance(child, ast.stmt) or child is scope.body
-
-
-def _bind(node: Node) -> None:
+def _bind_definition(node: Node) -> None:
     """Add a node to the bindings of its scope, if it defines a name there."""
-    is_stored = isinstance(getattr(node, "ctx", None), ast.Store) and type(node) is ast.Name
-    if is_stored or type(node) in (*FUNCTIONS, ast.ClassDef, ast.arg, ast.alias):
-        name = next(filter(None, (getattr(node, field, "") for field in ("id", "arg", "asname", "name")))).partition(".")[0]
-        scope = vars(node)["parent"].parent if type(node) is ast.arg else node.scope
-        body = scope.body if isinstance(scope, FUNCTIONS) else ()
+    kind = type(node)
+    if kind in (*FUNCTIONS, ast.ClassDef, ast.arg, ast.alias) or (kind is ast.Name and type(node.ctx) is ast.Store):
+        name = next(filter(None, map(vars(node).get, ("id", "arg", "asname", "name")))).partition(".")[0]
+        scope = node.parent.parent if kind is ast.arg else node.scope
+        body = scope.body if type(scope) in FUNCTIONS else ()
         if not any(isinstance(one, ast.Global | ast.Nonlocal) and name in one.names for one in body):
-            scope.bindings[name].append(node)
+            scope.bindings.setdefault(name, []).append(node)
 
 
 def _bind_change(name: Node) -> None:
-    """Add a name to the bindings if its statement may change the object, or calls it outside of functions."""
+    """Add a name to the bindings if its statement may change the object, or if the module calls it."""
     scope, whole = scope_of(name), name
-    while isinstance(whole.parent, ast.Attribute | ast.Subscript | ast.Call) and whole is _children(whole.parent)[0]:
+    while type(whole.parent) in (ast.Attribute, ast.Subscript, ast.Call) and whole is _children(whole.parent)[0]:
         whole = whole.parent
-    known = scope.bindings.get(name.id, [])
     is_decorator = whole in getattr(whole.parent, "decorator_list", ())
-    is_call = is_decorator or isinstance(whole, ast.Call)
-    if is_call and name.scope.scope is None:
-        scope.bindings[f"{name.id}()"].append(whole.parent if is_decorator else whole)
-    is_changed = isinstance(getattr(whole, "ctx", None), ast.Store | ast.Del) or (
-        is_call and getattr(name.parent, "attr", "") in _CHANGING_METHODS
-    )
-    # A statement such as `fill(RATES)` or `RATES.load()` is there only for its effect.
-    is_set_up = name.scope.scope is None and isinstance(statement_of(name), ast.Expr)
-    first: Node = known[0] if known else None
-    if name not in known and (is_changed or (is_set_up and isinstance(first, ast.Name))):
-        is_of_class = isinstance(first, ast.ClassDef) and isinstance(name.parent, ast.Attribute)
-        (first.bindings[name.parent.attr] if is_of_class else scope.bindings[name.id]).append(name)
+    is_in_module = name.scope.scope is None
+    if is_in_module and (is_decorator or type(whole) is ast.Call):
+        scope.bindings.setdefault(f"{name.id}()", []).extend([whole.parent] if is_decorator else _children(whole)[1:])
+    known = scope.bindings.get(name.id, [None])
+    attribute = getattr(name.parent, "attr", "")
+    is_changed = type(getattr(whole, "ctx", None)) in (ast.Store, ast.Del) or attribute in _CHANGING_METHODS
+    is_set_up = is_in_module and type(known[0]) is ast.Name and type(statement_of(name)) is ast.Expr  # as in `fill(RATES)`
+    if (is_changed or is_set_up) and name not in known:
+        name.is_doubtful = not is_changed or scope is not name.scope
+        owner, key = (known[0], attribute) if type(known[0]) is ast.ClassDef and attribute else (scope, name.id)
+        vars(owner)["bindings"].setdefault(key, []).append(name)
 
 
 def ancestors(node: Node) -> Iterator[Node]:
@@ -145,82 +148,90 @@ def statement_of(node: Node) -> Node:
 def scope_of(name: Node) -> Node:
     """Return the scope in which Python finds a name. That is the module if no scope has it."""
     scope = name.scope
-    while scope.scope and (name.id not in scope.bindings or (isinstance(scope, ast.ClassDef) and scope is not name.scope)):
+    while scope.scope and (name.id not in scope.bindings or (type(scope) is ast.ClassDef and scope is not name.scope)):
         scope = scope.scope
     return scope
 
 
 @functools.cache
-def _records(directory: Path) -> list[str]:
+def _records_in(directory: Path) -> dict[str, bytes]:
     """Return the list of files of each distribution that is installed in a directory."""
-    return ["\n" + record.read_text("utf-8", "replace") for record in directory.glob("*.dist-info/RECORD")]
+    return {record.parent.name: b"\n" + record.read_bytes() for record in directory.glob("*.dist-info/RECORD")}
 
 
-def distribution_of(module: str, file: str) -> str | None:
-    """Return a text that identifies the installed distribution with this module, or None if there is none."""
-    path = Path(file)
-    directory = path.parents[min(module.count(".") + (path.stem == "__init__"), len(path.parents) - 1)]
-    line = f"\n{path.relative_to(directory).as_posix()},"
-    unrecorded = module.partition(".")[0] if directory.name.endswith("-packages") else None
-    return next((record for record in _records(directory) if line in record), unrecorded)
+@functools.cache
+def distribution_of(file: str) -> str | None:
+    """Return the installed distribution or the library that has a file, or None if there is none."""
+    lines = {directory: f"\n{Path(file).relative_to(directory).as_posix()}," for directory in Path(file).parents}
+    with contextlib.suppress(OSError, StopIteration):  # the packages of an operating system may have no record
+        return next(
+            name for at, line in lines.items() for name, files in _records_in(at).items() if os.fsencode(line) in files
+        )
+    return _library_of(file)
 
 
 class Modules:
-    """The application's own modules: all but the standard library, this library and other installed distributions."""
+    """The application's own modules: all but the standard library, this library and other installed distributions.
 
-    def __init__(self, loaded: dict[str, Source], distributions: set[str | None]) -> None:
-        self._loaded, self._distributions = loaded, {None, *distributions}
+    Attributes:
+        read_later: The names of the modules that were not among `loaded`, by their source.
+    """
+
+    def __init__(self, loaded: dict[str, Source], own_distributions: set[str | None]) -> None:
+        self._loaded, self._distributions = loaded, {None, *own_distributions}
+        self.read_later: dict[Source, str] = {}
         self.named = functools.cache(self._named)
 
     def _named(self, name: str) -> Node:
-        """Return the node of one of the application's modules. For any other module, return its name."""
+        """Return the node of one of the application's modules. For anything else, return the name."""
         source = self._loaded.get(name)
-        if source is None and name.partition(".")[0] not in _LIBRARIES and (spec := _spec_of(name)) and spec.has_location:
-            package = name if spec.submodule_search_locations else name.rpartition(".")[0]
-            source = Source(spec.origin, package, spec.loader) if spec.origin.endswith(".py") else None
-        return source.tree if source and distribution_of(name, source.file) in self._distributions else name
+        if not source and (spec := _spec_of(name)) and str(spec.origin).endswith(".py"):
+            source = Source(spec.origin, name if spec.submodule_search_locations else name.rpartition(".")[0], spec.loader)
+            self.read_later[source] = name
+        return source.tree if source and distribution_of(source.file) in self._distributions else name
 
     def meanings(self, node: Node, seen: set[Node] | None = None) -> list[Node]:
         """Return the bindings, modules and dotted names of other code that a name such as `a` or `a.b.c` leads to."""
         seen = set() if seen is None else seen
         if isinstance(node, ast.Attribute):
-            return [one for owner in self.meanings(node.value, seen) for one in self._inside(owner, node.attr, seen)]
-        return self._inside(scope_of(node), node.id, seen, is_attribute=False) if isinstance(node, ast.Name) else []
+            return [one for owner in self.meanings(node.value, seen) for one in self._attribute(owner, node.attr, seen)]
+        return self.bound(scope_of(node), node.id, seen) if isinstance(node, ast.Name) else []
 
-    def _inside(self, owner: Node, name: str, seen: set[Node], *, is_attribute: bool = True) -> list[Node]:
+    def _attribute(self, owner: Node, name: str, seen: set[Node]) -> list[Node]:
         if isinstance(owner, str):  # a package without `__init__.py` may contain modules of the application
             return [self.named(f"{owner}.{name}")]
-        if is_attribute and not isinstance(owner, ast.Module | ast.ClassDef):
-            return []
-        bindings = owner.bindings.get(name) or owner.bindings.get("*", [])
-        found = [one for binding in bindings for one in self.followed(binding, name, seen)]
-        is_package = is_attribute and owner.scope is None and owner.source.file.endswith("__init__.py")
-        submodules = [self.named(f"{owner.source.package}.{name}")] if is_package else []
-        return found + [module for module in submodules if not isinstance(module, str) or name not in owner.bindings]
+        is_package = type(owner) is ast.Module and vars(owner)["source"].file.endswith("__init__.py")
+        submodule = self.named(f"{owner.source.package}.{name}") if is_package else ""
+        found = self.bound(owner, name, seen) if type(owner) in (ast.Module, ast.ClassDef) else []
+        return found if isinstance(submodule, str) else [*found, submodule]
 
-    def followed(self, binding: Node, name: str, seen: set[Node]) -> list[Node]:
-        """Return a binding of `name`, and what it leads to if it is an import or another name for something."""
-        if (binding, name) in seen:
-            return []
-        seen.add((binding, name))
-        match binding.parent:
-            case ast.Import():
-                return [binding, self.named(binding.name if binding.asname else name)]
-            case ast.ImportFrom(module=module, level=level):
-                package = (binding.source.package or "").rsplit(".", level - 1)[0] if level else ""
-                owner = self.named(f"{package}.{module or ''}".strip("."))
-                return [binding, *self._inside(owner, name if binding.name == "*" else binding.name, seen)]
-            case ast.Assign(value=value) | ast.AnnAssign(value=value):
-                return [binding, *self.meanings(value, seen)]
-            case _:
-                return [binding]
+    def bound(self, scope: Node, name: str, seen: set[Node]) -> list[Node]:
+        """Return the bindings of a name in a scope, and what they lead to if they are imports or aliases."""
+        found: list[Node] = []
+        for binding in sorted(scope.bindings.get(name) or scope.bindings.get("*", ()), key=lambda one: one.lineno):
+            if (binding, name) not in seen:
+                seen.add((binding, name))
+                found += [binding, *self._origins(binding, name, seen)]
+        return found
+
+    def _origins(self, binding: Node, name: str, seen: set[Node]) -> list[Node]:
+        statement = binding.parent
+        if isinstance(statement, ast.ImportFrom):
+            package = binding.source.package.rsplit(".", statement.level - 1)[0] if statement.level else ""
+            module = self.named(f"{package}.{statement.module or ''}".strip("."))
+            return self._attribute(module, name if binding.name == "*" else binding.name, seen)
+        if isinstance(statement, ast.Import):
+            return [self.named(binding.name if binding.asname else name)]
+        return self.meanings(statement.value, seen) if isinstance(statement, ast.Assign | ast.AnnAssign) else []
 
 
 def _spec_of(name: str) -> Any:
     """Find a module without importing it or its packages."""
-    package = name.rpartition(".")[0]
-    with contextlib.suppress(ImportError, ValueError, AttributeError, KeyError):
-        if not package:
-            return importlib.util.find_spec(name)
-        return PathFinder.find_spec(name.rpartition(".")[2], list(_spec_of(package).submodule_search_locations or ()))
+    package, _, last = name.rpartition(".")
+    with contextlib.suppress(ImportError, ValueError, AttributeError, TypeError):  # the package is missing, or is none
+        return (
+            PathFinder.find_spec(last, [*_spec_of(package).submodule_search_locations])
+            if package
+            else importlib.util.find_spec(name)
+        )
     return None
