@@ -139,6 +139,13 @@ class ManagedCluster(EtcdCluster):
                 pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "etcd"}, "spec": {"containers": [container]}}
                 (self.folder / "manifests" / f"{name}.yaml").write_text(yaml.safe_dump(pod), "utf-8")
 
+    def move_options_to_a_file(self, number: int) -> None:
+        """Let a member under systemd read a --config-file at its next start. The file has a byte order mark."""
+        name = f"m{number}"
+        options = {"name": name, "data-dir": f"{self.folder}/{name}", "initial-cluster": self.initial} | self.urls_of(number)
+        (self.folder / f"{name}.yaml").write_text(yaml.safe_dump(options), "utf-8-sig")
+        (self.folder / f"{name}.env").write_text(f"ETCD_CONFIG_FILE={self.folder}/{name}.yaml\n", "utf-8")
+
     def call(self, verb: str, name: str) -> str:
         """Run the script as an operator would; return what it prints."""
         words = [*self.command.replace("{name}", name).split(), verb]

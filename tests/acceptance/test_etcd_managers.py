@@ -29,6 +29,8 @@ def test_a_member_is_rebuilt_and_all_are_restored_by_the_script_of_its_service_m
         cluster.call("start", "m2")
         cluster.wait_for_health()
         cluster.add_commands(cluster.commands)
+        if manager == "systemd":
+            cluster.move_options_to_a_file(2)
         receipt = cluster.data("rejoin-node", "2", "--yes", "--confirm", "cp")
         assert receipt["new_id"] != receipt["old_id"]
         assert len([*(tmp_path / "m2").glob("retired-*/snap/db")]) == 1
