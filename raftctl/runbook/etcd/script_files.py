@@ -6,7 +6,7 @@ before it changes anything:
     raftctl: read-config=BASE64 [INITIAL-CLUSTER]
     raftctl: read-manifest=BASE64
 
-raftctl then repeats the command, with an *answer* as the first line of its standard input:
+raftctl then repeats the command, with its answer as the first line of its standard input:
 
     SHA-256 OPTIONS EDITED
 
