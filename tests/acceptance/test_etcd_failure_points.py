@@ -46,6 +46,10 @@ def test_a_rebuild_goes_on_after_the_emptied_pod_was_started_with_its_old_manife
     assert lab.codes[-1] == 0
 
 
+def test_static_pods_are_patched_and_rebooted_after_a_kill_during_the_command(tmp_path: Path):
+    assert play(tmp_path, Case("patch", "ssh", "command-cp2-1", "killed", "started-by-hand", "resume")).codes == [-9, 0]
+
+
 def test_doctor_does_not_block_an_interrupted_restore(tmp_path: Path):
     lab = play(tmp_path, Case("survivor", "kubeadm", "check-cp1-2", "killed", "members-visit", "fix"))
     assert "cannot be written" not in lab.log

@@ -117,7 +117,7 @@ class RollingPatch(RollingRestart):
             state.commands_run[node] = text
             run.save()
         if self.params.reboot:
-            boot_id = host.boot_id()
+            boot_id = host.await_boot_id()  # a resumed run may find the machine in the middle of its reboot
             if state.boot_ids.setdefault(node, boot_id) == boot_id:  # the machine has not rebooted yet
                 self._stop(run, node)
                 run.save()

@@ -106,14 +106,14 @@ class Host:
 
     # -- the reboot ----------------------------------------------------------------------------------
 
-    def boot_id(self) -> str:
+    def _boot_id(self) -> str:
         """Return the id that the kernel draws at each boot."""
         return self._output("reading the boot id", self._shell("check", f"cat {_BOOT_ID}")).strip()
 
     def runs_raftctl(self) -> bool:
         """Return whether this process runs on the machine."""
         own = Path(_BOOT_ID)
-        return own.exists() and own.read_text("ascii").strip() == self.boot_id()
+        return own.exists() and own.read_text("ascii").strip() == self._boot_id()
 
     def reboot(self, old_boot_id: str) -> None:
         """Request the reboot, and return when the machine has a new boot id.
@@ -121,19 +121,27 @@ class Host:
         Raises:
             CtlError: `command_failed` if the machine refuses; `needs_operator` if it has not booted in time.
         """
-        limit = human_seconds(self._limit_s)
-        self._run.note(f"rebooting {self.name}, and waiting for at most {limit}")
+        self._run.note(f"rebooting {self.name}, and waiting for at most {human_seconds(self._limit_s)}")
         with ignoring("connection_lost", "unreachable"):  # a reboot may end the connection before any reply
             self._output("the reboot", self._shell("reboot", _REBOOT_ONCE, old_boot_id))
+        self.await_boot_id(other_than=old_boot_id)
+
+    def await_boot_id(self, other_than: str = "") -> str:
+        """Return the boot id once the machine tells it, and it is not `other_than`.
+
+        Raises:
+            CtlError: `needs_operator` if that does not happen in time.
+        """
         again = self._run.poll(self._limit_s, every_s=2.0)
-        why = ""
-        while again():
+        while True:
             try:
-                if self.boot_id() != old_boot_id:
-                    return
+                if (boot_id := self._boot_id()) not in {"", other_than}:
+                    return boot_id
                 why = "it still runs, and its node stays stopped because the reboot may be pending"
             except CtlError as error:
                 if error.code == "lock_lost":
                     raise
                 why = error.message
-        raise CtlError(AWAITS_OPERATOR, f"{self.name} has not booted again within {limit}", reasons=[why] if why else [])
+            if not again():
+                message = f"{self.name} has not booted again within {human_seconds(self._limit_s)}"
+                raise CtlError(AWAITS_OPERATOR, message, reasons=[why])

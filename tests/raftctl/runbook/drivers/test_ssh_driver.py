@@ -206,6 +206,18 @@ def test_a_killed_run_is_finished_with_one_reboot_of_each_machine(raftctl, machi
     assert (machines.pending, the_run().outcome) == ({}, "done")
 
 
+def test_a_resumed_run_waits_for_a_machine_that_is_booting(raftctl, machines, killer, monkeypatch):
+    monkeypatch.setattr(CommandDriver, "check", lambda _driver: None)  # as on etcd, while a member is stopped
+    assert killer.kills(f"{REBOOT} --only 2 --timeout 4s", "after reboot of node 2")
+    login = machines.root / "n2.sh"
+    text, machines.pending[2] = login.read_text(), 1000
+    login.write_text("echo No route to host >&2; exit 255")
+    killer.go_on("resume", code=9)
+    login.write_text(text)
+    machines.pending[2] = 0
+    assert killer.go_on("resume").data["restarted"] == [2]
+
+
 def test_doctor_leaves_a_killed_reboot_to_a_person(raftctl, machines, killer):
     assert killer.kills(REBOOT, "after stop of node 2")
     killer.again()
