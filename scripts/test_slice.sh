@@ -22,7 +22,7 @@ fi
 "$uv" pip install --quiet --python "$home" --overrides "$home/versions.txt" --editable . --group pytest
 
 "$home/bin/python" -m pytest -q --tier quick --tier slow \
-    tests/recipes/test_escapes.py tests/recipes/test_influence.py tests/recipes/test_influence_property.py tests/recipes/test_uses.py
+    tests/recipes/test_uses.py
 "$home/bin/python" -m pytest -q --tier quick --tier slow tests/recipes/test_fingerprints.py tests/recipes/test_unrepeatable.py
 [ "${SLICE:-}" != bytecode ] || exit 0
 

@@ -5,24 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, overload
 
-import msgspec
-
 from raft_engine.recipes.definition.calls import Command
 from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.replicated import Replicated
+from raft_engine.recipes.versions.admission import PREPARATION
 from raft_engine.recipes.versions.announcing import EXPECTATION
-from raft_engine.recipes.versions.returning import flags_of
 
 
-def _expect(_machine: Replicated, program: bytes | None, flags: bytes | None = None) -> None:
-    """Define the signature of the call that `prepare_deploy` sends. Members handle that call themselves.
+def _call_named(name: str) -> Command[..., None]:
+    """Return a call that members handle themselves. As a method of `Replicated`, it would change the id of every program."""
 
-    It is not a method of `Replicated`, because a further command there would change the id of every program.
-    """
+    def expect(_machine: Replicated, program: bytes | None, local: list[str]) -> None: ...
+
+    call: Command[..., None] = Command(expect)
+    call.__set_name__(Replicated, name)
+    return call
 
 
-_EXPECT: Final[Command[..., None]] = Command(_expect)
-_EXPECT.__set_name__(Replicated, EXPECTATION)
+_PREPARE: Final = _call_named(PREPARATION)
+_CANCEL: Final = _call_named(EXPECTATION)
 
 
 @overload
@@ -32,13 +33,9 @@ def prepare_deploy(app: Replicated, version: Callable[[], Replicated] | None) ->
 def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
     """Make the cluster write only entries that another version of the class can apply.
 
-    Call this before you roll back, or remove an attribute that affects only itself. The cluster then
-    behaves as if one member ran `version` already: commands and queries see the initial values of the
-    attributes that `version` lacks, and cannot change them. That lasts until you cancel it, or a member
-    starts with other attributes, commands or types. An edit inside a method may not end it.
-
-    The attributes keep their values, which return with the next deploy. So clear the flags of the newer
-    version before you prepare a rollback.
+    Call this before a deploy or a rollback. The cluster then behaves as if one member ran `version` already: edited
+    commands raise `NotYetSupported`, and the attributes that `version` lacks without retiring them are set aside. That
+    lasts until you cancel it, or a member starts with another version.
 
     Args:
         app: The object of a member, or one that `connect` has returned.
@@ -49,11 +46,12 @@ def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
         None. With asyncio, await it.
 
     Raises:
-        Rejected: `version` has never run in this cluster, and lacks an attribute that has changed and
-            that may affect another attribute or the outcome of a command. Or `version` reads a flag
-            that the members have retired, or lacks the data behind that flag.
+        Rejected: `version` has never run in this cluster, and lacks an attribute with data that it does not retire. Or
+            it needs the data of a retired attribute. Or it has an edit or a retirement while a member runs 0.9.0.
+        TypeError: `version` cannot be replicated.
     """
     if version is None:
-        return app.raft_send(_EXPECT, None)
-    state = version().raft_state
-    return app.raft_send(_EXPECT, state.full_program.encoded, msgspec.msgpack.encode(flags_of(state)))
+        return app.raft_send(_CANCEL, None, [])
+    machine = version()
+    machine.raft_prepare()
+    return app.raft_send(_PREPARE, machine.raft_state.full_program.encoded, [*machine.raft_local])

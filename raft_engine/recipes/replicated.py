@@ -27,7 +27,7 @@ import contextlib
 import contextvars
 import decimal
 import functools
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeVar, cast
 
@@ -85,8 +85,8 @@ from raft_engine.recipes.versions.announcing import (
     Report,
 )
 from raft_engine.recipes.versions.first_values import Announcement, Deployment, record
-from raft_engine.recipes.versions.removing import filled_attributes, needed_from_others, why_data_is_lost
-from raft_engine.recipes.versions.replaying import Replay
+from raft_engine.recipes.versions.removing import filled_attributes, why_data_is_lost
+from raft_engine.recipes.versions.replaying import PREPARE_FIRST, Replay
 from raft_engine.recipes.versions.set_aside import hidden_from_queries, set_aside
 from raft_engine.recipes.versions.starting import check_start
 from raft_engine.service.state_machine import ServedMachine
@@ -148,6 +148,7 @@ class Replicated(ServedMachine):
             snapshots. A node that catches up from a snapshot skips commands and keeps these
             attributes, so no command can be relied on to update them.
         raft_retired: The names of attributes that an earlier version had, and whose data this version drops.
+        raft_equivalent: For each edited command that keeps its effect, the earlier fingerprint as `check_upgrade` prints it.
 
     Raises:
         TypeError: An attribute or a command has a reserved name, or an attribute has a type that
@@ -157,6 +158,7 @@ class Replicated(ServedMachine):
     now_ms: int
     raft_local: ClassVar[tuple[str, ...]] = ()
     raft_retired: ClassVar[tuple[str, ...]] = ()
+    raft_equivalent: ClassVar[Mapping[str, str]] = {}
     snapshot_in_thread = True  # encoding a large state takes too long for an event loop
     _raft_commands: ClassVar[dict[str, Command[..., Any]]] = {}
     _raft_queries: ClassVar[dict[str, Query[..., Any]]] = {}
@@ -176,8 +178,8 @@ class Replicated(ServedMachine):
     snapshot once they are recorded.
     """
     _raft_ran_other_code = False
-    """Whether this node has applied the application's latest command with source code that no member ran at that
-    point of the log. If so, this node may have computed another result than the one that the caller got.
+    """Whether the application's latest command had no fingerprint, and this node has applied it with source code that no
+    member ran at that point of the log. If so, this node may have computed another result than the one that the caller got.
     """
 
     def __init_subclass__(cls, **options: Any) -> None:
@@ -425,7 +427,8 @@ class Replicated(ServedMachine):
 
     def _raft_needs(self, members: Collection[int]) -> Needs:
         state = self.raft_state
-        return Needs(readers=needed_from_others(state, members), filled=filled_attributes(state, members))
+        filled = filled_attributes(state, members)
+        return Needs(readers={name: [*state.interface.changes] for name in filled}, filled=filled, has_fingerprints=True)
 
     async def _raft_check_removal(self, raft: Any) -> None:
         await check_start(self.raft_state, raft)
@@ -460,7 +463,7 @@ class Replicated(ServedMachine):
         if isinstance(call, Call) and call.name in self._raft_plain_names:
             return self._raft_plain_names[call.name]
         if call.name not in self._raft_commands:
-            raise UnknownCall(f"{type(self).__name__} has no command {call.name!r} here; {OTHER_VERSION}")
+            raise UnknownCall(f"{type(self).__name__} has no command {call.name!r} here; {OTHER_VERSION}; {PREPARE_FIRST}")
         return self._raft_commands[call.name]
 
     def applied(self) -> LogId:
@@ -472,7 +475,7 @@ class Replicated(ServedMachine):
         try:
             return [self._raft_apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
         except UnknownCall as error:
-            error.args = (f"{error}; start this node with that version",)
+            self.raft_state.refusal = str(error)
             raise
 
     def _raft_apply_one(self, entry: Entry) -> object:
@@ -544,7 +547,8 @@ class Replicated(ServedMachine):
         own_source_hash = state.code
         member_source_hashes = state.programs.code
         if own_source_hash and member_source_hashes and not method.is_built_in:
-            self._raft_ran_other_code = own_source_hash not in member_source_hashes.values()
+            is_other_code = own_source_hash not in member_source_hashes.values()
+            self._raft_ran_other_code = is_other_code and not self._raft_replay.has_fingerprint(call)
 
         # Run the command. From version 3 on, sets are kept sorted, so that they iterate alike on every node.
         keeps_sets_sorted = state.is_exact
@@ -597,9 +601,12 @@ class Replicated(ServedMachine):
         if isinstance(note, Announcement):
             if self._raft_ran_before_programs and not state.is_recorded:
                 state.wants_snapshot = True  # so that the commands from before version 4 are never replayed
+            known = state.programs.ids_in_force
             record(state, note)
+            self._raft_replay.note_programs(known)
         elif isinstance(note, Expectation):
             state.programs = msgspec.structs.replace(state.programs, expected=note.program)
+            self._raft_replay.note_programs(known=())
         elif isinstance(note, TimeReset):
             self.now_ms = min(self.now_ms, note.now_ms)
         elif isinstance(note, TimeNote):
@@ -687,7 +694,7 @@ def _plain_arguments(method: Command[..., Any], call: Call) -> dict[str, Any]:
     except Exception as error:
         with contextlib.suppress(Exception):
             return _converted_without_validators(method, call.arguments)
-        raise UnknownCall(f"{error}; {OTHER_VERSION}") from error
+        raise UnknownCall(f"{error}; {OTHER_VERSION}; {PREPARE_FIRST}") from error
 
 
 def _converted_without_validators(method: Command[..., Any], arguments: dict[str, Any]) -> dict[str, Any]:

@@ -30,9 +30,9 @@ def panic_if_machines_own(error: Exception, what: Callable[[], str]) -> None:
     """
     if not isinstance(error, _UNWRAPPED_ERRORS):
         message = f"the state machine raised {type(error).__name__} on {what()}: {error}"
-        message += "; its state may be wrong, so the node stops"
         hint = getattr(error, "hint", "") if isinstance(error, RaftError) else ""
-        raise Panicked(f"{message}; hint: {hint}" if hint else message) from error
+        consequence = f"the node stops; hint: {hint}" if hint else "its state may be wrong, so the node stops"
+        raise Panicked(f"{message}; {consequence}") from error
 
 
 @contextlib.contextmanager

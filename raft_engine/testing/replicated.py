@@ -8,18 +8,19 @@ import gc
 import itertools
 import logging
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from raft_engine.errors import Damaged, Rejected
+from raft_engine.errors import ConfigError, Damaged, Rejected
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.definition.calls import Command, Copied, Failure, Method, NotYetSupported, UnknownCall
+from raft_engine.recipes.deploying import prepare_deploy
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.values.digest import Frozen
 from raft_engine.recipes.values.exact import Purpose, Reader, Writer
-from raft_engine.recipes.versions.replaying import MissingAttribute
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
+from raft_engine.testing.edited_commands import Edits
 from raft_engine.testing.hash_seeds import with_two_hash_seeds
 from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by
 from raft_engine.testing.outdated_answers import cause_of_outdated_answer
@@ -208,6 +209,8 @@ def check_upgrade(
     new: Make,
     *,
     examples: Mapping[str, Sequence[Any]] | None = None,
+    paused: Collection[str] = (),
+    before_deploy: Callable[[Any], object] | None = None,
     before_rollback: Callable[[Any], object] | None = None,
     seed: int = 0,
     runs: int = 5,
@@ -225,10 +228,15 @@ def check_upgrade(
     again after further calls. If an attribute behind a flag has missed changes, the check fails when
     that shows in a query of the old version, and otherwise logs a warning.
 
+    Edited commands must have the same effect in both versions. If the check finds no difference, it prints the line of
+    `raft_equivalent` that declares this.
+
     Args:
         old: The class that runs, or a function that returns a new object of it.
         new: The next version of the class, or a function that returns a new object of that version.
         examples: The values to draw for parameters and fields of these names.
+        paused: The commands that are removed, or whose effect is meant to change. Their calls may be refused.
+        before_deploy: Sets the flags that the new version retires. It gets a client of the old version, whose calls block.
         before_rollback: Clears the flags of the new version, as you would before a rollback. It gets
             a client of the new version, whose calls block.
         seed: The same seed gives the same calls.
@@ -240,13 +248,21 @@ def check_upgrade(
             outdated data returns. The message says what differs, and names the last steps.
         TypeError: A class is refused, or a parameter needs `examples`.
     """
-    made_by(new)  # raises the TypeError for a wrong argument now; a restart would turn it into an AssertionError
+    edits = Edits(old, new, paused)
+    new = edits.assumed_equivalent
     outdated: set[str] = set()
+    succeeded: set[str] = set()
     for run in range(runs):
         test = _Run({1: old, 2: old, 3: old}, f"{seed}/{run}")
+        test.hint, test.paused, test.succeeded = edits.hint, paused, succeeded
         old_client = _Client(old(), examples or {})
         test.make_calls([old_client], calls)
+        if before_deploy is not None:
+            before_deploy(blocking_client(test.cluster, old))
+        test.prepare(old, new)
         test.roll_out(new, "is upgraded", [old_client], calls)
+        if not test.can_roll_back(old):
+            continue
         new_examples = _upgraded_examples(old_client, upgraded_node=test.cluster.nodes[1])
         test.roll_out(old, "is rolled back", [old_client], calls)
         new_client = _Client(new(), new_examples, has_new_version=True)
@@ -264,6 +280,7 @@ def check_upgrade(
             ", ".join(sorted(outdated)),
             "if that matters, " + _CLEAR_FLAGS,
         )
+    edits.print_declaration(succeeded)
 
 
 def _upgraded_examples(old_client: _Client, upgraded_node: Replicated) -> _Examples:
@@ -296,12 +313,30 @@ class _Run:
         self.cluster = MemoryCluster(makers)
         self.hint = ""
         """What to do if the nodes differ, as the end of a message."""
+        self.paused: Collection[str] = ()
+        """The commands whose calls may be refused."""
+        self.succeeded: set[str] = set()
+        """The commands of which a call has raised no exception."""
         self.chance = random.Random(seed)  # noqa: S311
         self.history: list[str] = []
         """The calls and restarts so far, in words."""
         self.commands: list[_RecordedCommand] = []
         self.calls: list[_Call] = []
         """The commands and queries that were carried out."""
+
+    def prepare(self, old: Make, new: Make) -> None:
+        with self._failing("prepare_deploy fails"):
+            prepare_deploy(blocking_client(self.cluster, old), new)
+
+    def can_roll_back(self, old: Make) -> bool:
+        """Return False if the version `old` needs the data of a retired attribute."""
+        try:
+            copy_of(self.cluster, old)
+        except ConfigError:
+            return False
+        except Damaged:  # the rollback reports this
+            return True
+        return True
 
     def roll_out(self, make: Make, what: str, clients: list[_Client], calls: int) -> None:
         """Restart nodes 1, 2 and 3 with the version `make`, with calls after each restart. Then compare them."""
@@ -316,7 +351,7 @@ class _Run:
 
         The old version may refuse, with `Damaged`, what clients of the new one have written. That is no failure.
         """
-        with contextlib.suppress(Damaged):
+        with contextlib.suppress(Damaged, ConfigError):
             self.cluster.restart(3, old, self.cluster.snapshot(3))
             self.history.append("node 3 is rolled back after clients of the new version have called")
             self.make_calls(clients, calls)
@@ -351,7 +386,7 @@ class _Run:
         for count in sorted({min(2, len(commands)), len(commands)}):
             try:
                 nodes = redeploy(cluster, old, new, [request.data for request, _ in commands[:count]])
-            except Damaged:  # the old version refuses what the new clients have written, so there is no rollback
+            except (Damaged, ConfigError):  # the old version refuses what the new clients have written, so there is no rollback
                 break
             if nodes is not None:
                 steps = [
@@ -397,7 +432,7 @@ class _Run:
         try:
             results = self._send(request, node)
         except (NotYetSupported, Rejected, UnknownCall) as error:
-            if isinstance(error, NotYetSupported) and self._may_be_told_to_wait(client):
+            if isinstance(error, NotYetSupported) and self._may_be_told_to_wait(client, request.method.name):
                 self.history.pop()  # the call has changed nothing
                 return
             raise self.failed(f"the call is refused: {error}") from error
@@ -405,6 +440,8 @@ class _Run:
         if is_command:
             self.commands.append(_RecordedCommand(text, request.data))
             self._compare_results(request, node, results)
+            if not isinstance(results[node], Failure):
+                self.succeeded.add(request.method.name)
 
     def repeat(self, command: _Call) -> None:
         """Send a command of an earlier run to node 1, and compare the nodes' results."""
@@ -431,8 +468,10 @@ class _Run:
         self.cluster.nodes[node].raft_outcome(request.data, self.cluster.nodes)
         return {}
 
-    def _may_be_told_to_wait(self, client: _Client) -> bool:
-        """Return whether the client has the new version while some node is not upgraded yet."""
+    def _may_be_told_to_wait(self, client: _Client, name: str) -> bool:
+        """Return whether a call may pause, or the client has the new version while some node is not upgraded yet."""
+        if name in self.paused:
+            return True
         if not client.has_new_version:
             return False
         return any(machine.raft_program() != client.machine.raft_program() for machine in self.cluster.nodes.values())
@@ -500,7 +539,7 @@ class _Run:
         with self._failing("the node does not start"):
             try:
                 self.cluster.restart(node, make, snapshot)
-            except MissingAttribute:  # this version cannot replay the log, so its deploy needs a snapshot
+            except UnknownCall:  # this version cannot replay the log, so its deploy needs a snapshot
                 self.cluster.restart(node, make, self.cluster.snapshot(node))
         attributes = self.cluster.nodes[node].raft_state.values()
         _reorder_sets(attributes.values())

@@ -29,19 +29,16 @@ class SetAside(msgspec.Struct, frozen=True):
 
 
 class Needs(msgspec.Struct, frozen=True):
-    """The attributes without which a member's commands would behave differently.
+    """What a member tells a node that starts with another version of the class.
 
     Attributes:
         program: The name of the member's state machine, as in a `DigestAnswer`.
-        readers: For each attribute that has changed, the commands that read it.
+        readers: For each filled attribute, all commands. A node of 0.9.0 does not start if it lacks such an attribute.
         filled: The attributes that no longer have their initial values. A member of 0.9.0 reports none.
+        has_fingerprints: False for a member of 0.9.0.
     """
 
     program: str = ""
     readers: dict[str, list[str]] = {}
     filled: list[str] = []
-
-    @property
-    def interface_id(self) -> str:
-        """The id of the interface of the class that the member runs."""
-        return self.program.partition("/")[0]
+    has_fingerprints: bool = False

@@ -5,7 +5,9 @@ from __future__ import annotations
 import itertools
 import re
 import sys
+import tempfile
 import types
+from pathlib import Path
 
 TEMPLATE = """
 import dataclasses, enum, typing, uuid, msgspec
@@ -121,16 +123,23 @@ ALLOWED = {
 }
 """The rows that allow a change, each with its possible edits. Later rows rename what earlier ones add."""
 _NUMBERS = itertools.count()
+_SOURCES = tempfile.TemporaryDirectory()
 
 
-def version(*edits, record="dataclass"):
-    """Return the module of the application after these replacements. Its class is `Served`."""
-    source = TEMPLATE
+def version(*edits, record="dataclass", template=TEMPLATE, has_source=False):
+    """Return the module of the application after these replacements. Its class is `Served`.
+
+    Only a module that `has_source` gives its commands fingerprints.
+    """
+    source = template
     for old, new in edits:
         assert old in source, old
         source = source.replace(old, new)
     source = source.replace("#record", RECORDS[record][0]).replace("#base", RECORDS[record][1])
     module = sys.modules[name] = types.ModuleType(name := f"version_{next(_NUMBERS)}")
-    exec(compile(source, name, "exec", dont_inherit=True), vars(module))
+    if has_source:
+        module.__file__ = str(Path(_SOURCES.name, f"{name}.py"))
+        Path(module.__file__).write_text(source)
+    exec(compile(source, getattr(module, "__file__", name), "exec", dont_inherit=True), vars(module))
     module.Served = vars(module)[re.search(r"class (\w+)\(Replicated", source)[1]]
     return module

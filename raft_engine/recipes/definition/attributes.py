@@ -22,7 +22,7 @@ RESERVED: Final = frozenset(
 )
 ENGINES_NUMBERS: Final = {"index": "the index of the current entry", "now_ms": "the time of the current command"}
 """The attributes that the engine sets before each command, and what each holds."""
-DECLARATIONS: Final = frozenset({"raft_local", "raft_retired"})
+DECLARATIONS: Final = frozenset({"raft_local", "raft_retired", "raft_equivalent"})
 LOCAL_HINT: Final = "if the attribute belongs to this process alone, name it in raft_local"
 
 
@@ -110,7 +110,7 @@ def declared(cls: Any) -> dict[str, Any]:
     """
     annotations = {}
     for name, annotation in get_type_hints(cls).items():
-        if name[0] == "_" or name in cls.raft_local or name == "raft_retired" or _is_marked(annotation, ClassVar):
+        if name[0] == "_" or name in cls.raft_local or name in DECLARATIONS or _is_marked(annotation, ClassVar):
             continue
         annotations[name] = _without_final(annotation)
         for mentioned in classes_in(annotations[name]):

@@ -16,7 +16,8 @@ bytes before the check.
 classes in their fields. A class whose name has disappeared counts as renamed if a new class has one of
 its places, and resembles it more than any other new class does. That class is its *successor*.
 
-The structs in this file are stored in the log and hashed into ids, so their fields must not change.
+The structs in this file are stored in the log and hashed into ids, so their fields must not change. A new field needs
+a default, and earlier releases ignore it.
 """
 
 from __future__ import annotations
@@ -99,8 +100,8 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     A program has three ids, which are hashes of ever smaller parts of it:
 
     - `id` covers all fields. `Programs` refers to a program by it.
-    - `interface_id` leaves out `held`, `unstorable` and `indirect`. It tells whether two members run the same
-      class, and so whether their states can be compared.
+    - `interface_id` leaves out the fields from `held` on. It tells whether two members have the same commands and
+      attributes, and so whether their states can be compared.
     - `declarations_id` also leaves out `changes`. It recognises a class under another version of Python.
 
     Attributes:
@@ -113,6 +114,9 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         indirect: Pairs of a command and an attribute that it changes only in a helper function, to
             which it passes `self`. They cannot go into `changes`. That field is part of `interface_id`, so it
             must keep the value that logs and snapshots have stored, which leaves helper functions out.
+        fingerprints: A hash of the source of each command of the application, or "" without source. None in 0.9.0.
+        equivalent: The class's `raft_equivalent` (versions/edits.py).
+        retired: The class's `raft_retired` (versions/removing.py).
     """
 
     commands: dict[str, Signature]
@@ -123,11 +127,18 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     held: list[str] | None = None
     unstorable: list[str] = []
     indirect: list[tuple[str, str]] = []
+    fingerprints: dict[str, str] | None = None
+    equivalent: dict[str, str] = {}
+    retired: list[str] = []
+
+    def without_edits(self) -> Program:
+        """Return the program without the fields that 0.9.0 ignores."""
+        return msgspec.structs.replace(self, fingerprints=None, equivalent={}, retired=[])
 
     @functools.cached_property
     def interface_id(self) -> str:
         """The id of the part that depends only on the class."""
-        return msgspec.structs.replace(self, held=None, unstorable=[], indirect=[]).id
+        return msgspec.structs.replace(self.without_edits(), held=None, unstorable=[], indirect=[]).id
 
     @functools.cached_property
     def declarations_id(self) -> str:
@@ -153,6 +164,10 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         if other.held is not None:
             compared |= {*(self.held or ())}.difference(other.unstorable)
         return compared - other.all_attributes
+
+    def set_aside_for(self, other: Program) -> set[str]:
+        """Return the attributes of this program that `other` lacks without having retired them."""
+        return self.missing_in(other).difference(other.retired)
 
     @functools.cached_property
     def encoded(self) -> bytes:
@@ -570,19 +585,23 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         return {*self.of_members.values(), *([] if self.expected is None else [self.expected.id])}
 
     @functools.cached_property
-    def _history(self) -> list[str]:
-        """The `declarations_id` of each recorded program, in the order in which the programs first ran."""
-        return [program.declarations_id for program in self.by_id.values()]
+    def retired(self) -> set[str]:
+        """The attributes that a program in force has retired."""
+        return {name for program in self.in_force(self.of_members).values() for name in program.retired}
 
-    def has_run(self, program: Program) -> bool:
-        """Return whether a member has announced a class with the declarations of `program`."""
-        return program.declarations_id in self._history
+    @functools.cached_property
+    def changes(self) -> set[tuple[str, str]]:
+        """Each command with each attribute that it may change in some recorded program."""
+        programs = self.by_id.values()
+        direct = {(command, name) for program in programs for command, names in program.changes.items() for name in names}
+        return direct.union(*(program.indirect for program in programs))
 
     def came_after(self, later: Program, earlier: Program) -> bool:
         """Return whether both classes have run, and `earlier` ran before the first run of `later`."""
-        if not (self.has_run(later) and self.has_run(earlier)):
+        history = [program.declarations_id for program in self.by_id.values()]
+        if later.declarations_id not in history:
             return False
-        return self._history.index(later.declarations_id) > self._history.index(earlier.declarations_id)
+        return earlier.declarations_id in history[: history.index(later.declarations_id)]
 
     def knows(self, name: str) -> bool:
         """Return whether some recorded program has a class of this name."""

@@ -17,9 +17,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from raft_engine.errors import ConfigError
 from raft_engine.recipes.definition import attributes
 from raft_engine.recipes.definition.program import Programs
-from raft_engine.recipes.stored.state import State
+from raft_engine.recipes.stored.state import DROPPED, State
 from raft_engine.recipes.stored.state_writing import PROGRAMS
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.exact import Foreign, Reader, Shape
@@ -186,9 +187,15 @@ def adapted(state: State, attribute: Attribute) -> Any:
     """Return the value of an attribute that another version of the class may have written.
 
     Raises:
+        ConfigError: The value was dropped.
         ValueError: An object in the value is unbuilt. An unbuilt function alone is no error.
     """
     name, described, value, unbuilt = attribute
+    if described == DROPPED:
+        raise ConfigError(
+            f"this version of {state.owner} has the attribute {name}, whose data a later version has retired; "
+            "start this node with the version that retires it; to bring the attribute back, give it a new name"
+        )
     _refuse_unbuilt_objects(name, unbuilt)
     # Only functions can be unbuilt from here on, typically the factories of `defaultdict`s.
     if _lacks_only_its_factory(value, unbuilt):

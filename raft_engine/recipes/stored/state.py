@@ -44,6 +44,7 @@ import msgspec
 from raft_engine.api.exactly_once import SessionTable
 from raft_engine.recipes.definition import attributes
 from raft_engine.recipes.definition.calls import Method
+from raft_engine.recipes.definition.fingerprints import fingerprints_of
 from raft_engine.recipes.definition.program import Program, Programs, code_of, describe
 from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.definition.uses import used_by_commands
@@ -70,6 +71,8 @@ CALLS: Final = 2**63
 """The key in `versions` for the version of the calls. It is above every node id."""
 PLAIN_CALLS: Final = 3
 """The value of `CALLS` in a cluster that keeps plain calls."""
+DROPPED: Final = "-retired"
+"""Stands in a snapshot for the annotation of a retired attribute whose value is gone (versions/removing.py)."""
 MAGIC: Final = b"\xc1"
 """The first byte of a snapshot of version 3 or later, followed by the version. No msgpack value
 begins with this byte.
@@ -97,10 +100,9 @@ class State:
         self.owner = type(machine).__name__
         self.code = code_of(type(machine))
         self.wants_snapshot = False
-        """Whether this node has applied commands before version 4, and needs a snapshot so that it
-        never replays them. The effects of those commands depend on first values and constructors,
-        which the next program may change.
-        """
+        """Whether this node has applied entries that the next version of the class may be unable to replay."""
+        self.refusal = ""
+        """Why this version of the class has stopped the engine, if it has."""
         self.machine = machine
         self.types = attributes.declared(type(machine))
         # `machine.versions` shows the reports, unless the class declares that name with another type for its own use.
@@ -115,8 +117,8 @@ class State:
         self.sets = [name for name, annotation in self.types.items() if _may_be_set(annotation)]
         self.foreign: dict[str, tuple[str, Any]] = {}
         """Annotation and value of the attributes that only other versions of the class have."""
-        self.affected_commands: dict[object, list[str]] = {}
-        """The cached verdicts of versions/removing.py. No entry is applied while a member works them out."""
+        self.equivalent: dict[str, str] = {**machine.raft_equivalent}
+        """The edits that are declared to keep their effect. `check_upgrade` adds those that it is to judge."""
 
     @property
     def version(self) -> int:
@@ -153,7 +155,7 @@ class State:
 
     @functools.cached_property
     def full_program(self) -> Program:
-        """The program of version 5, which is `interface` with three more fields.
+        """The program of version 5, which is `interface` with its fingerprints and declarations, and three more fields.
 
         - `held`: the attributes that a new object has besides those of `interface`.
         - `unstorable`: the attributes of a new object that cannot be stored.
@@ -166,7 +168,15 @@ class State:
         for command, changed_directly in self.interface.changes.items():
             changed = self._changed_with_helpers(command, held)
             indirect += [(command, name) for name in changed.difference(changed_directly)]
-        return msgspec.structs.replace(self.interface, held=held, unstorable=unstorable, indirect=sorted(indirect))
+        return msgspec.structs.replace(
+            self.interface,
+            held=held,
+            unstorable=unstorable,
+            indirect=sorted(indirect),
+            fingerprints=fingerprints_of(type(self.machine)),
+            equivalent=self.equivalent,
+            retired=sorted(self.machine.raft_retired),
+        )
 
     def _changed_with_helpers(self, command: str, held: Collection[str]) -> set[str]:
         """Return the attributes that a command changes, itself or in the functions to which it passes `self`."""

@@ -22,9 +22,12 @@ A snapshot of version 4 begins with `c1 04`, and lacks the fields with a star.
     a program  held*        The attributes of a new object that the program does not otherwise list
                unstorable*  The attributes of a new object that cannot be stored
                indirect*    Pairs of a command and an attribute that it changes only in a helper function
+               fingerprints*, equivalent*, retired*    Since 0.10 (`Program`); 0.9.0 keeps them only in `encoded`
     -leases    noted        The index of the latest entry `-time`, which records the ages of the leases
                ages         The age of each lease in milliseconds
                waiters      For each lock, the lease of each waiter, by `process/ttl_ms`
+
+A retired attribute whose value is gone has the annotation `-retired` and the value nil.
 
 The claims of a queue have no value of their own. They are in `Shared.dicts`, under a NUL character,
 `claims/` and the queue's name. Each claim is stored as `token: [item, attempt, index of its last change,
@@ -33,7 +36,7 @@ ttl_ms]`. A released claim is stored under the negated token.
 **A digest**
 
 A digest covers one line for each value, with its name and the hash that values/digest.py defines. It leaves out the
-results in the sessions, the unannotated attributes, and the attributes that the node's class lacks.
+results in the sessions, the attributes that the node's class lacks, and those that a program in force has retired.
 
 **The sessions**
 
@@ -53,6 +56,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.recipes.definition import attributes
+from raft_engine.recipes.definition.program import Programs
 from raft_engine.recipes.stored.state import MAGIC, TRACKED, State
 from raft_engine.recipes.values.digest import Frozen, digest_lines
 from raft_engine.recipes.values.exact import CannotKeep, Purpose, Reader, Writer
@@ -86,7 +90,7 @@ def snapshot(state: State) -> Iterator[bytes]:
     that fails.
     """
     writer = Writer(state.tracker.names, Purpose.SNAPSHOT)
-    values = {**_engine_values(state, state.sessions.to_bytes()), **state.values()}
+    values = {**_engine_values(state, state.sessions.to_bytes(), state.programs), **state.values()}
     # The attributes that only other versions of the class have are passed on unchanged.
     of_other_versions = {name: value for name, (_annotation, value) in state.foreign.items() if name not in values}
     write_values(state, writer, values | of_other_versions)
@@ -109,7 +113,11 @@ def _read_back(state: State, writer: Writer, chunks: list[bytes]) -> Iterator[by
 @_without_collections()
 def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
     """Return the bytes that members compare. Reading them puts the digest of each attribute into `parts`."""
-    values = _engine_values(state, _without_results(state.sessions.to_bytes())) | state.declared()
+    programs = state.programs
+    if programs.expected is not None:  # a member of 0.9.0 stores only this part, and may have passed it on
+        programs = msgspec.structs.replace(programs, expected=programs.expected.without_edits())
+    compared = {name: value for name, value in state.declared().items() if name not in state.programs.retired}
+    values = _engine_values(state, _without_results(state.sessions.to_bytes()), programs) | compared
     return digest_lines({name: Frozen(value) for name, value in values.items()}, parts)
 
 
@@ -119,12 +127,12 @@ def _without_results(sessions: bytes) -> bytes:
     return msgspec.msgpack.encode([(session, floor, list(results.keys())) for session, floor, results in rows])
 
 
-def _engine_values(state: State, sessions: bytes) -> dict[str, Any]:
+def _engine_values(state: State, sessions: bytes, programs: Programs) -> dict[str, Any]:
     """Return the parts of the state that are not attributes."""
     return {
         VERSIONS: tuple(sorted(state.versions.items())),
         SESSIONS: sessions,
-        PROGRAMS: msgspec.msgpack.encode(state.programs),
+        PROGRAMS: msgspec.msgpack.encode(programs),
         LEASES: msgspec.msgpack.encode(state.leases.recorded),
     }
 

@@ -4,7 +4,7 @@ The member that receives a call runs this check, whether the call comes from its
 a client. That member also puts its own time into the entry, so a client's clock has no effect on
 the state.
 
-A call is checked against the program of each member. Before a rollback, the application gives the earlier class to
+A call is checked against the program of each member. Before a deploy, the application gives the next class to
 `prepare_deploy`. That class counts as one more member, with the id `EXPECTED`.
 """
 
@@ -28,9 +28,11 @@ from raft_engine.recipes.definition.calls import (
 from raft_engine.recipes.definition.program import EXPECTED, Program
 from raft_engine.recipes.stored.state import State
 from raft_engine.recipes.versions.announcing import EXPECTATION, Expectation, entry_of
+from raft_engine.recipes.versions.edits import runs_alike
 from raft_engine.recipes.versions.removing import check_prepared
-from raft_engine.recipes.versions.returning import Flag, check_rollback
 
+PREPARATION: Final = "-prepare_deploy of raft_engine 0.10"
+"""The name under which `prepare_deploy` sends a class. A member of 0.9.0 refuses it, instead of overlooking an edit."""
 _MIXED: Final = "the members run different versions of the class"
 
 
@@ -75,46 +77,49 @@ def _entry_for_call(codec: Codec, data: bytes, members: Collection[int], now_ms:
     state = codec.state
     call = decoded(data)
     # Neither `prepare_deploy` nor `reset_time` is a command of the class.
-    if call.name == EXPECTATION:
+    if call.name in (PREPARATION, EXPECTATION):
         return _expectation(state, call, members)
     if call.name == RESET.name:
         return entry_of(RESET.name, TimeReset(now_ms))
 
     check_fit(codec, call, members, is_command=True)
-    set_aside = _attributes_to_set_aside(state, call.name, members)
-    return msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=set_aside).encoded()
+    call = msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=[])
+    return (_among_other_programs(state, call, members) if state.has_other_programs else call).encoded()
 
 
 def _expectation(state: State, call: ExactCall, members: Collection[int]) -> bytes:
     """Return the entry for a call of `prepare_deploy`."""
     arguments = Neutral(call, state).arguments
     data = arguments.get("program")
-    flag_data = arguments.get("flags")  # a cancellation has none
     try:
         program = None if data is None else msgspec.msgpack.decode(data, type=Program)
-        flags = {} if flag_data is None else msgspec.msgpack.decode(flag_data, type=dict[str, Flag])
+        local = msgspec.convert(arguments.get("local", []), list[str])
         entry = entry_of(EXPECTATION, Expectation(program))
     except (msgspec.MsgspecError, TypeError, RecursionError, UnicodeError) as error:
         raise Rejected(f"the argument of prepare_deploy does not describe a class: {error}") from error
     if program is not None:
-        check_rollback(state, members, program, flags)
-        check_prepared(state, program)
+        check_prepared(state, members, program, local)
     return entry
 
 
-def _attributes_to_set_aside(state: State, command: str, members: Collection[int]) -> list[str]:
-    """Return this node's attributes that another member lacks.
-
-    These are set aside for the command.
+def _among_other_programs(state: State, call: ExactCall, members: Collection[int]) -> ExactCall:
+    """Return the call with the attributes that are set aside for it, because another member lacks them.
 
     Raises:
-        NotYetSupported: The command changes such an attribute, and its effect could be lost.
+        NotYetSupported: The command is edited, or its effect could be lost.
     """
+    own = state.program
     programs = state.programs.in_force(members)
-    if {program.id for program in programs.values()} <= {state.program.id}:  # all run this node's program
-        return []
-    _check_effect_is_kept(command, programs)
-    return sorted({name for program in programs.values() for name in state.program.missing_in(program)})
+    set_aside = sorted({name for program in programs.values() for name in own.set_aside_for(program)})
+    call = msgspec.structs.replace(call, without=set_aside)
+    if others := [node for node, program in programs.items() if not runs_alike(call, own, program, state.programs)]:
+        raise NotYetSupported(
+            f"{_cause(others)}: the command {call.name} pauses until the deploy has ended, "
+            f"because it has other code on {_where(others)}"
+        )
+    if programs:
+        _check_effect_is_kept(call.name, programs)
+    return call
 
 
 def _check_effect_is_kept(command: str, programs: dict[int, Program]) -> None:
@@ -133,7 +138,7 @@ def _check_effect_is_kept(command: str, programs: dict[int, Program]) -> None:
 
     changed_by_any = set.union(*changes_per_program)
     for name in sorted(changed_by_any):
-        if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
+        if lacking := [node for node, program in programs.items() if name not in {*program.all_attributes, *program.retired}]:
             raise NotYetSupported(
                 f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
             )
@@ -192,8 +197,11 @@ def _fits_only_some(problem: str, lacking: list[int]) -> NotYetSupported:
     """Return the error for a call that has to wait for the members in `lacking`."""
     if not lacking:  # only this node has the problem, and its program is not in force
         return NotYetSupported(f"{_MIXED}: {problem}")
-    cause = "a rollback is prepared" if lacking == [EXPECTED] else _MIXED
-    return NotYetSupported(f"{cause}: {problem}; not yet on {_where(lacking)}")
+    return NotYetSupported(f"{_cause(lacking)}: {problem}; not yet on {_where(lacking)}")
+
+
+def _cause(nodes: list[int]) -> str:
+    return "another version of the class is prepared" if nodes == [EXPECTED] else _MIXED
 
 
 def _where(nodes: list[int]) -> str:

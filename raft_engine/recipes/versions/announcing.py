@@ -45,7 +45,7 @@ from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, PLAIN_CALLS,
 from raft_engine.recipes.versions.first_values import Deployment, unsettled_values
 from raft_engine.recipes.versions.replaying import may_fail_from_start
 from raft_engine.recipes.versions.set_aside import set_aside
-from raft_engine.recipes.versions.starting import check_version
+from raft_engine.recipes.versions.starting import check_version, warn_of_revived
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 from raft_engine.types.deploys import SetAside
@@ -179,19 +179,20 @@ def _programs_differ(state: State, members: Collection[int]) -> bool:
 
 
 async def _check_may_announce(state: State, raft: ServiceRaft) -> None:
-    """If this node's version removes attributes or brings some back, ask the other members whether they object.
+    """Check this node's version, for which the other members may have to be asked.
 
     Some of them may stay silent, but the version is not announced without the leader's answer.
 
     Raises:
         Refused: Some member is silent, and it is the leader or no leader is known.
     """
-    silent = await check_version(state, raft, has_caught_up=True)
+    silent = await check_version(state, raft)
+    await warn_of_revived(state, raft)
     if not silent:
         return
     leader = raft.current_leader
     if leader is None or leader in silent:
-        raise raft.no_leader("no leader has said which attributes its commands need")
+        raise raft.no_leader("no leader has said which attributes have data")
 
 
 class Announcer:

@@ -1,121 +1,52 @@
-"""Refuses a version of a class that lacks an attribute with data, or one which the other members' commands still read.
+"""Refuses a version of a class that lacks an attribute with data, unless that loss is declared.
 
-**Data.** A renamed attribute, or another class on the same directory, would hide acknowledged data on every member.
-So a version may lack an attribute with data only if it declares that, in `raft_retired` or through `prepare_deploy`.
-The node judges this from its own state, so a single node and a cluster that restarts as a whole are refused too.
-The rest of this text is about attributes whose removal is declared.
+A renamed attribute, or another class on the same directory, would hide acknowledged data on every member. So a version
+may lack an attribute that all members have only in two cases:
 
-**Problem.** While any member's class lacks an attribute, the other members *set it aside*: their commands
-see its initial value. Suppose that `use_new_prices` began as False and has been set to True, and that node 3
-restarts without this attribute. Nodes 1 and 2 then use the old prices.
+- **It is the prepared rollback.** The attribute is set aside, and keeps its value for the next deploy.
+- **It names the attribute in `raft_retired`.** The attribute is not set aside, because a flag would then read as off.
+  The members that still have it keep running it, and digests leave it out.
 
-- If node 3 was rolled back to code that has only the old prices, all nodes agree.
-- If node 3 runs newer code that always uses the new prices, the nodes store different data.
-
-**Why the log cannot decide.** The log records only the `Program` of each version. Those two versions of node 3
-may have the same program, so the log cannot tell them apart.
-
-**Design.** Before a node serves or announces such a version, it asks the other members what they need (starting.py).
-Only a member that still runs with the attribute can object. So a single node, or a cluster that is
-restarted as a whole, is never refused for this reason. To allow a rollback, the application announces the earlier version
-with `prepare_deploy` first.
+A node that has retired an attribute keeps the value until it applies a command with which another version would change
+it. From then on, its snapshots hold the marker `DROPPED`, which no version with that attribute restores. So a retired
+flag can be rolled back, and an outdated value never returns.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Sized
-from typing import Final, NamedTuple
+from typing import Final
 
 from raft_engine.errors import Rejected
-from raft_engine.recipes.definition.influence.proof import affected_commands
-from raft_engine.recipes.definition.influence.subject import Subject
 from raft_engine.recipes.definition.program import Program
-from raft_engine.recipes.definition.uses import used_by_commands
-from raft_engine.recipes.stored.state import State
+from raft_engine.recipes.stored.state import DROPPED, State
 from raft_engine.recipes.values.kinds import SCALARS
+from raft_engine.recipes.versions.edits import edited_commands
 from raft_engine.recipes.versions.set_aside import hidden_from_queries
-from raft_engine.types.deploys import Needs
 
-_RETIRE: Final = (
-    "the attribute is not proved harmless, so first deploy a version that does not use it, "
-    "and remove it in a second deploy (docs/deploys.md#retire-a-flag)"
-)
-_ROLL_BACK: Final = "to roll back, call prepare_deploy and take snapshots first (docs/deploys.md#roll-back)"
-
-logger = logging.getLogger("raft_engine.recipes")
+UPGRADE_FIRST: Final = "upgrade raft_engine on all members with the class unchanged, and deploy this version afterwards"
 
 
-class _Conflict(NamedTuple):
-    """An attribute that a version lacks, although commands need it. `reader` is such a command."""
-
-    attribute: str
-    reader: str
-
-    @property
-    def use(self) -> str:
-        """The words that follow "the attribute X, which" in a message."""
-        return f"the command {self.reader} may still read"
-
-
-def readers(state: State, among: Collection[str] | None = None) -> dict[str, list[str]]:
-    """Return the commands that read each attribute (`Needs.readers`), for all attributes or those `among` some names.
-
-    An attribute that still has its first value is left out, because setting it aside changes nothing.
-    """
-    tracker = state.tracker
-    by_attribute = commands_reading(state, tracker.used if among is None else tracker.used.intersection(among))
-    return {name: commands for name, commands in by_attribute.items() if tracker.is_hidden_by_setting_aside(name)}
-
-
-def needed_from_others(state: State, members: Collection[int]) -> dict[str, list[str]]:
-    """Return the `readers` that this member reports to a starting node.
+def filled_attributes(state: State, members: Collection[int]) -> list[str]:
+    """Return `Needs.filled`.
 
     An attribute that is set aside already is left out. The starting node may have caused that itself before a crash, and
     not have applied its announcement again yet.
     """
-    return readers(state, state.tracker.used.difference(hidden_from_queries(state, members)))
-
-
-def filled_attributes(state: State, members: Collection[int]) -> list[str]:
-    """Return `Needs.filled`. An attribute that is set aside already is left out, as in `needed_from_others`."""
     tracker = state.tracker
     visible = tracker.used.difference(hidden_from_queries(state, members))
     return sorted(filter(tracker.is_hidden_by_setting_aside, visible))
 
 
-def commands_reading(state: State, names: Collection[str]) -> dict[str, list[str]]:
-    """Return the commands in which each of these attributes is not proved harmless, if there are any."""
-    return {name: commands for name in sorted(names) if (commands := _affected_by(state, name))}
-
-
-def _affected_by(state: State, name: str) -> list[str]:
-    commands = sorted(state.interface.changes)  # a mapping whose keys are the names of the commands
-    tracker = state.tracker
-    try:
-        subject = Subject(
-            state.machine, state.types, tracker.used, name, tracker.first_value(name), unstorable=tracker.unstorable
-        )
-        key = name, subject.summary, len(tracker.used)
-        if key not in state.affected_commands:
-            state.affected_commands[key] = affected_commands(subject, commands)
-        return state.affected_commands[key]
-    except Exception:  # the inspection of the application's objects may raise anything, which must not stop the node
-        logger.warning("the use of %s cannot be analysed", name, exc_info=True)
-        uses = used_by_commands(state.machine.__class__, deep=True)
-        return commands if name in uses.loaded | uses.assigned else []
-
-
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:
-    """Return the attributes that every recorded program has and this node's class lacks.
+    """Return the attributes that every recorded program has, and that this node's class neither has nor retires.
 
     An attribute that this node's class lists in `raft_local` does not count as removed.
     """
     recorded_programs = state.programs.in_force(_announced_among(state, members)).values()
     if not recorded_programs:
         return set()
-    own_program = state.program
-    lacking_here = [recorded.missing_in(own_program) for recorded in recorded_programs]
+    lacking_here = [recorded.set_aside_for(state.full_program) for recorded in recorded_programs]
     return set.intersection(*lacking_here).difference(state.machine.raft_local)
 
 
@@ -136,17 +67,24 @@ def why_data_is_lost(state: State, members: Collection[int], filled: Collection[
     """
     if not state.programs.of_members:
         return ""
-    undeclared = removed_attributes(state, members).difference(state.machine.raft_retired)
-    stored = {name: value for name, (_annotation, value) in state.foreign.items() if name in undeclared}
+    removed = removed_attributes(state, members)
+    stored = {name: value for name, (_annotation, value) in state.foreign.items() if name in removed}
     if stored and not _adds_initial_data(state, members):
         stored = {name: value for name, value in stored.items() if _is_data(value)}
-    lost = sorted(undeclared.intersection([*filled, *stored]))
+    lost = sorted(removed.intersection([*filled, *stored]))
     if not lost:
         return ""
     return (
         f"this version of {state.owner} lacks the attribute {lost[0]}, which has data; "
-        "start this node with its previous version, and keep the attribute under its name; "
-        f"to drop the data, add raft_retired = {(*state.machine.raft_retired, *lost)!r} to the class; {_ROLL_BACK}"
+        f"start this node with its previous version, and {_keep_or_retire(state.full_program, lost)}; "
+        "to roll back, call prepare_deploy first (docs/deploys.md#roll-back)"
+    )
+
+
+def _keep_or_retire(version: Program, lost: list[str]) -> str:
+    return (
+        "keep the attribute under its name; "
+        f"to drop the data, add raft_retired = {(*version.retired, *lost)!r} to the class"
     )
 
 
@@ -163,50 +101,42 @@ def _is_data(value: object) -> bool:
     return bool(value) if is_plain else True
 
 
-def objection(state: State, removed: Collection[str], node: int, needs: Needs) -> str:
-    """Return why this node cannot run beside the member `node`, or an empty string."""
-    conflict = _first_read(needs.readers, removed, state.program)
-    if conflict is None:
-        return ""
-    return (
-        f"this version of {state.owner} lacks the attribute {conflict.attribute}, which {conflict.use} on node {node}, "
-        "so the nodes could store different data; "
-        f"start this node with the version that node {node} runs; {_RETIRE}; {_ROLL_BACK}"
-    )
+def change_that_needs_fingerprints(version: Program, running: Collection[Program]) -> str:
+    """Name an edit or a retirement that a member of 0.9.0 would not notice, or return an empty string."""
+    for program in running:
+        if edited := edited_commands(program, version):
+            return f"edits the command {edited[0]}"
+        if retired := program.all_attributes.intersection(version.retired):
+            return f"retires the attribute {min(retired)}"
+    return ""
 
 
-def _first_read(by_attribute: dict[str, list[str]], removed: Collection[str], program: Program) -> _Conflict | None:
-    """Return the first removed attribute that a command reads, or None if there is none.
-
-    Only the commands of `program` count, because a command that it lacks cannot be called anyway.
-    """
-    for name in sorted(removed):
-        for command in by_attribute.get(name, ()):
-            if command in program.commands:
-                return _Conflict(name, reader=command)
-    return None
-
-
-def check_prepared(state: State, version: Program) -> None:
-    """Check the argument of `prepare_deploy`, and warn of a flag that a rollback leaves set.
+def check_prepared(state: State, members: Collection[int], version: Program, local: Collection[str]) -> None:
+    """Check the argument of `prepare_deploy`, whose class has the attributes `local` in `raft_local`.
 
     Raises:
-        Rejected: The version is no rollback, and lacks an attribute that commands read.
+        Rejected: The version would hide data, needs data that is gone, or cannot run beside a member of 0.9.0.
     """
-    removed = state.program.missing_in(version)
-    by_attribute = readers(state, removed)
-    conflicts = [conflict for name in sorted(removed) if (conflict := _first_read(by_attribute, [name], version))]
-    if conflicts and not state.programs.has_run(version):
-        conflict = conflicts[0]
+    subject = "the version given to prepare_deploy"
+    running = state.programs.running(members)
+    older = [node for node, program in running.items() if program.fingerprints is None]
+    if older and (change := change_that_needs_fingerprints(version, running.values())):
+        raise Rejected(f"{subject} {change}, which node {older[0]} of an earlier release would not notice; {UPGRADE_FIRST}")
+
+    if dropped := [name for name in sorted(version.attributes) if state.foreign.get(name, ("",))[0] == DROPPED]:
+        raise Rejected(f"{subject} has the attribute {dropped[0]}, whose data was retired; give the attribute a new name")
+
+    removed = set.intersection(*(program.set_aside_for(version) for program in (state.program, *running.values())))
+    lost = sorted(filter(state.tracker.is_hidden_by_setting_aside, removed.difference(local)))
+    if lost and not _has_run(state, version):
         raise Rejected(
-            "the version given to prepare_deploy has never run in this cluster, "
-            f"and lacks the attribute {conflict.attribute}, which {conflict.use}; "
-            f"{_RETIRE}; to drop the feature too, first set the attribute back to its initial value"
+            f"{subject} has never run in this cluster, and lacks the attribute {lost[0]}, which has data; "
+            + _keep_or_retire(version, lost)
         )
-    for conflict in conflicts:
-        logger.warning(
-            "the attribute %s, which %s, keeps its value during the rollback, and takes effect again with the next deploy (hint: %s)",
-            conflict.attribute,
-            conflict.use,
-            "if it is a flag, call prepare_deploy(app, None), clear the flag, and prepare again (docs/deploys.md#roll-back)",
-        )
+
+
+def _has_run(state: State, version: Program) -> bool:
+    return any(
+        program.declarations_id == version.declarations_id and not edited_commands(program, version)
+        for program in state.programs.by_id.values()
+    )

@@ -1,11 +1,10 @@
 """Decides how a node applies an entry that a member with another version of the class has written.
 
-The node stops only if the recorded programs prove that it would lose an effect of the entry. Other
-differences cause only a warning. After a deploy, all nodes replay old entries with the changed code, so
-a stricter rule would stop them all.
+The node stops before the entry if the command is edited (edits.py), or if the recorded programs prove that the node
+would lose an effect of the entry.
 
-A version of the class has two identities: its program, and its *code*. The code is a hash of its source text, which even
-a comment changes.
+An entry of 0.9.0 has no fingerprint. For such an entry, the node knows only the members' *code*, a hash of whole files,
+which even a comment changes. So a difference in it causes only a warning.
 
 The *writer* of an entry is the member that received the call. The entry has the id of the writer's program in
 `call.program`, and the attributes that the writer has set aside in `call.without`.
@@ -18,16 +17,18 @@ from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 
 from raft_engine.recipes.calling.codec import ExactCall, Neutral
-from raft_engine.recipes.definition.calls import OTHER_VERSION, UnknownCall
+from raft_engine.recipes.definition.calls import OTHER_VERSION, Call, UnknownCall
 from raft_engine.recipes.definition.program import Program
 from raft_engine.recipes.definition.uses import used_by_commands
-from raft_engine.recipes.stored.state import TRACKED, State
+from raft_engine.recipes.stored.state import DROPPED, TRACKED, State
+from raft_engine.recipes.versions.edits import edited_commands, fingerprint, is_edited, runs_alike
 
 logger = logging.getLogger("raft_engine.recipes")
 
 
-class MissingAttribute(UnknownCall):
-    """An entry may change an attribute that this version of the class lacks."""
+PREPARE_FIRST: Final = (
+    "start this node with its previous version, call prepare_deploy, take snapshots, and deploy again (docs/deploys.md)"
+)
 
 
 def may_fail_from_start(state: State, members: Collection[int]) -> bool:
@@ -35,6 +36,8 @@ def may_fail_from_start(state: State, members: Collection[int]) -> bool:
     programs = state.programs
     running_ids = {program.id for program in programs.running(members).values()}
     recorded = programs.by_id.values()
+    if any(edited_commands(writer, reader) for writer in recorded for reader in programs.in_force(members).values()):
+        return True
     pairs = [(writer, state.program) for writer in recorded if writer.id not in running_ids]
     if programs.expected is not None:
         pairs += [(writer, programs.expected) for writer in recorded]
@@ -59,7 +62,7 @@ class Replay:
         Suppose that the writer's class has the attributes {total, audit}, and this node's has {total, rank}:
 
         - Only the writer has `audit`, so a change to it would be lost here. `_check_lacking` judges that risk.
-        - Only this node has `rank`. The writer could not change it, so it is set aside here.
+        - Only this node has `rank`. The writer could not change it, so it is set aside here, unless it is retired.
         - Both have `total`. It is set aside here if the writer has set it aside, for the sake of a third member.
 
         Returns:
@@ -70,30 +73,67 @@ class Replay:
         """
         state = self._state
         own_program = state.program
+        programs = state.programs
+        is_own = call.program == own_program.id  # the usual case
+        # If the writer's program is not recorded, no difference is known.
+        writer = own_program if is_own else programs.by_id.get(call.program, own_program)
+        hidden = call.without if is_own else self._check_other_writer(call, index, writer)
+
+        # A member that lagged may have admitted the call after `prepare_deploy`, and after the snapshots.
+        if programs.expected is not None and not runs_alike(call, writer, programs.expected, programs):
+            state.wants_snapshot = True
+        for name in own_program.retired:
+            if (call.name, name) in programs.changes:
+                state.foreign[name] = DROPPED, None
+        return hidden
+
+    def note_programs(self, known: Collection[str]) -> None:
+        """Ask for a snapshot if another version than this member's has come into force, so that it need replay nothing.
+
+        Args:
+            known: The ids of the programs that were in force before.
+        """
+        state = self._state
+        programs = state.programs
+        in_force = programs.in_force(programs.of_members).values()
+        arrived = {program.id for program in in_force if program.fingerprints is not None}.difference(known)
+        if state.program.id in programs.of_members.values() and arrived - {state.program.id}:
+            state.wants_snapshot = True
+
+    def has_fingerprint(self, call: Call | ExactCall) -> bool:
+        """Return whether the code for which an entry was written is known."""
+        writer = self._state.programs.by_id.get(call.program) if isinstance(call, ExactCall) else None
+        return writer is not None and bool(fingerprint(writer, call.name))
+
+    def _check_other_writer(self, call: ExactCall, index: int, writer: Program) -> Collection[str]:
+        state = self._state
+        own_program = state.program
         is_applications_command = call.name in own_program.changes  # built-in commands are not listed there
-        if is_applications_command and state.code:
+        if is_applications_command and state.code and not self.has_fingerprint(call):
             other_codes = {*state.programs.code.values()} - {state.code}
             if other_codes:  # the difference may be only a comment, so it never stops the node
                 self._warn(call, index, f"this node runs the code {state.code}, and a member ran {min(other_codes)}")
 
-        if call.program == own_program.id:  # the usual case: the writer has the same commands and attributes
-            return call.without
-
         # This node must have the command, and its signature must accept the arguments.
         decoded_call = Neutral(call, state)
         if problem := decoded_call.problem(own_program, is_command=True):
-            raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
-        # If the writer's program is not recorded, no difference is known.
-        writer = state.programs.by_id.get(call.program, own_program)
+            raise UnknownCall(f"{problem} here; {OTHER_VERSION}; {PREPARE_FIRST}")
+        if not runs_alike(call, writer, own_program, state.programs):
+            raise UnknownCall(
+                f"entry {index} was written for other code of the command {call.name} "
+                f"({fingerprint(writer, call.name)}, and here {fingerprint(own_program, call.name)}); {PREPARE_FIRST}; "
+                "if the edit keeps the effect, you may instead add the line that check_upgrade prints"
+            )
         self._check_local(call, writer)
 
-        only_writer_has = writer.missing_in(own_program)
         # Nothing is lost if the writer has set the attribute aside, or if this node keeps it in `raft_local`.
-        lacking_here = only_writer_has.difference(call.without, self._local)
+        lacking_here = writer.missing_in(own_program).difference(call.without, self._local)
+        if is_edited(call.name, writer, own_program):  # the edit is declared equivalent without the retired attributes
+            lacking_here.difference_update(own_program.retired)
         if lacking_here and call.name in writer.changes:
             self._check_lacking(call, index, writer, lacking_here)
 
-        only_this_node_has = own_program.missing_in(writer)
+        only_this_node_has = own_program.set_aside_for(writer)
         set_aside_by_writer = own_program.all_attributes.intersection(call.without)
         return only_this_node_has.union(set_aside_by_writer)
 
@@ -112,24 +152,23 @@ class Replay:
                 if name in read_but_never_assigned:
                     raise UnknownCall(
                         f"{call.name} uses the attribute {name}, which has no value here: an annotation gives none "
-                        f"to an attribute in raft_local, so assign it in __init__; {OTHER_VERSION}"
+                        f"to an attribute in raft_local, so assign it in __init__"
                     )
 
     def _check_lacking(self, call: ExactCall, index: int, writer: Program, lacking: AbstractSet[str]) -> None:
-        """Stop this node if the command may change one of the attributes that are `lacking` here, and otherwise warn.
+        """Stop this node if the command may change one of the attributes that are `lacking` here.
 
-        Before version 5 of the state (`TRACKED`, see state.py), the node only warns.
+        Otherwise, and before version 5 of the state (`TRACKED`, see state.py), an entry without a fingerprint causes a warning.
         """
         state = self._state
         lost = {attribute for attribute in lacking if self._may_change(writer, call.name, attribute)}
         if lost and state.version >= TRACKED:
-            raise MissingAttribute(
+            raise UnknownCall(
                 f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
-                "this version can start only from a snapshot after the last such entry, "
-                "which a rollback or a removal takes after prepare_deploy() (docs/deploys.md); "
-                f"{OTHER_VERSION}"
+                f"{PREPARE_FIRST}"
             )
-        self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")
+        if not self.has_fingerprint(call):
+            self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")
 
     def _may_change(self, writer: Program, command: str, attribute: str) -> bool:
         """Return whether the writer's version of a command may change an attribute that this node lacks."""

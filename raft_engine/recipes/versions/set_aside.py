@@ -20,7 +20,7 @@ def hidden_from_queries(state: State, members: Collection[int]) -> Collection[st
         return ()
     # A single node announces its version before its first command, so its recorded program does not count.
     in_force = state.programs.in_force(members if len(members) > 1 else ())
-    return {name for program in in_force.values() for name in state.program.missing_in(program)}
+    return {name for program in in_force.values() for name in state.program.set_aside_for(program)}
 
 
 def set_aside(state: State, members: Collection[int]) -> SetAside | None:
@@ -68,7 +68,7 @@ def _used_attributes_lacked_by(state: State, program: Program, member_programs: 
     """Return the attributes that the members' commands use, and that `program` lacks."""
     missing: set[str] = set()
     for owner in member_programs:
-        missing.update(name for name in owner.missing_in(program) if _is_used_by_commands(state, owner, name))
+        missing.update(name for name in owner.set_aside_for(program) if _is_used_by_commands(state, owner, name))
     return missing
 
 

@@ -1,10 +1,9 @@
-"""Asks the running members whether a node may start with a version that lacks an attribute (removing.py), or that
-brings one back (returning.py).
-"""
+"""Checks the version of a node when it starts, and again before it announces that version."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Collection
 from typing import Final
@@ -14,109 +13,100 @@ import msgspec
 from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import ConfigError, Fatal, RaftError, Refused
 from raft_engine.recipes.stored.state import State
-from raft_engine.recipes.versions import removing, returning
+from raft_engine.recipes.versions import removing
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
-from raft_engine.types.deploys import ASK_NEEDS, Needs, SetAside
+from raft_engine.types.deploys import ASK_NEEDS, Needs
 from raft_engine.types.ids import NodeId
-from raft_engine.types.membership import NodeAddress
 from raft_engine.types.unreadable import UNREADABLE
 
 CATCH_UP_S: Final = 5.0
-"""How long a start waits for a quorum if the node's snapshot suggests that its version loses data."""
+"""How long a node that may have a new version waits at its start to catch up."""
 
 logger = logging.getLogger("raft_engine.recipes")
 
 
-class _Status(msgspec.Struct):
-    set_aside: SetAside | None = None
-
-
 async def check_start(state: State, raft: ServiceRaft) -> None:
-    """Check the version of a node that has just started. The node checks it again before it announces it.
+    """Let a node that may have a new version catch up, so that a refusal of that version ends its start.
+
+    Without a quorum the node starts, and stops once it has one.
 
     Raises:
         ConfigError: The engine was stopped.
     """
-    seems_to_lose_data = bool(removing.why_data_is_lost(state, outline_of(raft).membership.membership.nodes))
-    await check_version(state, raft, has_caught_up=seems_to_lose_data and await _catch_up(raft))
-
-
-async def _catch_up(raft: ServiceRaft) -> bool:
-    """Apply the committed entries. Return False if there is no quorum to say which those are."""
+    membership = outline_of(raft).membership.membership
+    if state.programs.of_members.get(raft.node_id) == state.full_program.id:
+        return
+    running = {raft.node_id, *await _answers_of_members(raft)}
+    has_quorum = 2 * len(running.intersection(membership.voter_ids)) > len(membership.voter_ids)
+    if not has_quorum and not removing.why_data_is_lost(state, membership.nodes):
+        return
     try:
         await raft.read(lambda _: None, timeout_s=CATCH_UP_S)
     except Refused:
-        return False
-    except Fatal:  # the check before the announcement was faster, or an entry needs the missing attribute
-        return True
-    return True
+        return
+    except Fatal:  # the refusal below says why, unless the cause is no matter of versions
+        pass
+    if state.refusal:
+        raise ConfigError(state.refusal)
+    await check_version(state, raft)
 
 
-async def check_version(state: State, raft: ServiceRaft, *, has_caught_up: bool = False) -> Collection[int]:
-    """Stop this node's engine if its version loses data, or a member objects to it. Return the members that gave no answer.
+async def check_version(state: State, raft: ServiceRaft) -> Collection[int]:
+    """Stop the engine of a node that has caught up, if its version loses data or cannot run beside a member.
 
-    Args:
-        has_caught_up: Whether the node has applied the committed entries, so that its own state is evidence too.
+    Returns:
+        The members that were asked, and gave no answer.
 
     Raises:
         ConfigError: The engine was stopped.
     """
     members = outline_of(raft).membership.membership.nodes
-    removed = removing.removed_attributes(state, members)
-    readers: dict[str, str] = {}
-    if returning.added_attributes(state, members):
-        readers = await raft.look(InThread(lambda _: returning.returning_readers(state, members)))
-    if not removed and not readers:
+    running = state.programs.running(members).values()
+    has_older_member = any(program.fingerprints is None for program in running)
+    change = removing.change_that_needs_fingerprints(state.full_program, running) if has_older_member else ""
+    if not change and not removing.removed_attributes(state, members):
         return ()
-    silent = []
-    filled: set[str] = set()
-    questions = [asyncio.create_task(_ask(raft, node, address)) for node, address in members.items() if node != raft.node_id]
-    try:
-        for question in asyncio.as_completed(questions):
-            node, needs = await question
-            if needs is None:
-                silent.append(node)
-                continue
-            if returning.objection(state, readers, node, needs):
-                # After a crash, this node may not know yet that it has brought the attribute back already.
-                returned = await _set_aside_on(raft, node, members[node])
-                readers = {name: command for name, command in readers.items() if name not in returned}
-            _refuse_for(removing.objection(state, removed, node, needs), raft)
-            _refuse_for(returning.objection(state, readers, node, needs), raft)
-            filled.update(needs.filled)
-    finally:
-        for task in questions:
-            task.cancel()
-    if not has_caught_up:
-        return silent
-    _refuse_for(removing.why_data_is_lost(state, members, filled), raft)
-    if revived := returning.revived(state, readers, members):
+
+    # Only a running member of 0.9.0 counts, so that a cluster can be restarted as a whole.
+    answers = await _answers_of_members(raft)
+    older = [node for node, needs in answers.items() if not needs.has_fingerprints]
+    if change and older:
+        reason = f"this version of {state.owner} {change}, which node {older[0]} of an earlier release would not notice"
+        _refuse(state, raft, f"{reason}; {removing.UPGRADE_FIRST}")
+    filled = {name for needs in answers.values() for name in needs.filled}
+    if reason := removing.why_data_is_lost(state, members, filled):
+        _refuse(state, raft, reason)
+    return members.keys() - {raft.node_id, *answers}
+
+
+def _refuse(state: State, raft: ServiceRaft, reason: str) -> None:
+    state.refusal = reason
+    raft.fail(Fatal(reason))  # a failed engine takes no snapshot of what this version has applied
+    raise ConfigError(reason)
+
+
+async def warn_of_revived(state: State, raft: ServiceRaft) -> None:
+    """Warn if this node is the first to bring back attributes whose values a rollback has left behind."""
+    running = state.programs.running(outline_of(raft).membership.membership.nodes).values()
+    lacking = [state.full_program.set_aside_for(program) for program in running]
+    added = sorted(set.intersection(*lacking)) if lacking else []
+    if added and (revived := await raft.look(InThread(lambda _: [*filter(state.tracker.is_hidden_by_setting_aside, added)]))):
         logger.warning(
             "once every member runs this version, commands see the earlier value of %s again, which may be outdated (hint: %s)",
             ", ".join(revived),
             "to begin with the initial value, deploy a version in which the attribute has a new name",
         )
-    return silent
 
 
-def _refuse_for(reason: str, raft: ServiceRaft) -> None:
-    if reason:
-        raft.fail(Fatal(reason))  # a failed engine takes no snapshot of what this version has applied
-        raise ConfigError(reason)
+async def _answers_of_members(raft: ServiceRaft) -> dict[NodeId, Needs]:
+    """Return the answer of each other member whose engine runs."""
+    members = outline_of(raft).membership.membership.nodes
+    answers = {}
 
+    async def ask(node: NodeId) -> None:
+        with contextlib.suppress(RaftError, *UNREADABLE):
+            answers[node] = msgspec.json.decode(await raft.ask_member(node, members[node], ASK_NEEDS), type=Needs)
 
-async def _set_aside_on(raft: ServiceRaft, node: NodeId, address: NodeAddress) -> list[str]:
-    """Return the attributes that a member's status shows as set aside, or none if it does not answer."""
-    try:
-        status = msgspec.json.decode(await raft.ask_member(node, address, None), type=_Status)
-    except (RaftError, *UNREADABLE):
-        return []
-    return status.set_aside.attributes if status.set_aside else []
-
-
-async def _ask(raft: ServiceRaft, node: NodeId, address: NodeAddress) -> tuple[NodeId, Needs | None]:
-    try:
-        return node, msgspec.json.decode(await raft.ask_member(node, address, ASK_NEEDS), type=Needs)
-    except (RaftError, *UNREADABLE):
-        return node, None
+    await asyncio.gather(*map(ask, members.keys() - {raft.node_id}))
+    return answers

@@ -1,1 +1,0 @@
-"""Proves from bytecode that an attribute affects nothing but itself. Begin with proof.py."""
