@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection
 
+from raft_engine.recipes.definition.program import Programs
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.versions.edits import edited_commands, equivalence
 from raft_engine.testing.memory_cluster import made_by
@@ -25,6 +26,9 @@ class Edits:
         earlier = made_by(old).raft_state.full_program
         state = made_by(new).raft_state
         later = state.full_program
+        changes = Programs({earlier.id: earlier.encoded}).changes
+        self.drops_data = any(name in later.retired and command in later.commands for command, name in changes)
+        """Whether a call of `new` may drop the value of a retired attribute, after which there is no rollback."""
         self._owner = state.owner
         self._declared = later.equivalent
         self._values = {name: equivalence(name, earlier, later) for name in edited_commands(earlier, later)}

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from raft_engine.errors import ConfigError, Damaged, Rejected
+from raft_engine.errors import Damaged, Rejected
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.definition.calls import Command, Copied, Failure, Method, NotYetSupported, UnknownCall
 from raft_engine.recipes.deploying import prepare_deploy
@@ -228,6 +228,8 @@ def check_upgrade(
     again after further calls. If an attribute behind a flag has missed changes, the check fails when
     that shows in a query of the old version, and otherwise logs a warning.
 
+    The rollbacks are left out if the new version drops the data of a retired attribute.
+
     Edited commands must have the same effect in both versions. If the check finds no difference, it prints the line of
     `raft_equivalent` that declares this.
 
@@ -261,7 +263,7 @@ def check_upgrade(
             before_deploy(blocking_client(test.cluster, old))
         test.prepare(old, new)
         test.roll_out(new, "is upgraded", [old_client], calls)
-        if not test.can_roll_back(old):
+        if edits.drops_data:
             continue
         new_examples = _upgraded_examples(old_client, upgraded_node=test.cluster.nodes[1])
         test.roll_out(old, "is rolled back", [old_client], calls)
@@ -328,16 +330,6 @@ class _Run:
         with self._failing("prepare_deploy fails"):
             prepare_deploy(blocking_client(self.cluster, old), new)
 
-    def can_roll_back(self, old: Make) -> bool:
-        """Return False if the version `old` needs the data of a retired attribute."""
-        try:
-            copy_of(self.cluster, old)
-        except ConfigError:
-            return False
-        except Damaged:  # the rollback reports this
-            return True
-        return True
-
     def roll_out(self, make: Make, what: str, clients: list[_Client], calls: int) -> None:
         """Restart nodes 1, 2 and 3 with the version `make`, with calls after each restart. Then compare them."""
         for node in (1, 2, 3):
@@ -351,7 +343,7 @@ class _Run:
 
         The old version may refuse, with `Damaged`, what clients of the new one have written. That is no failure.
         """
-        with contextlib.suppress(Damaged, ConfigError):
+        with contextlib.suppress(Damaged):
             self.cluster.restart(3, old, self.cluster.snapshot(3))
             self.history.append("node 3 is rolled back after clients of the new version have called")
             self.make_calls(clients, calls)
@@ -386,7 +378,7 @@ class _Run:
         for count in sorted({min(2, len(commands)), len(commands)}):
             try:
                 nodes = redeploy(cluster, old, new, [request.data for request, _ in commands[:count]])
-            except (Damaged, ConfigError):  # the old version refuses what the new clients have written, so there is no rollback
+            except Damaged:  # the old version refuses what the new clients have written, so there is no rollback
                 break
             if nodes is not None:
                 steps = [

@@ -1,4 +1,4 @@
-"""What follows a rollback: recipes/versions/returning.py, starting.py, set_aside.py, testing/revived_data.py."""
+"""What follows a rollback: recipes/versions/starting.py, set_aside.py, testing/revived_data.py."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import pytest
 
 from raft_engine import Awaited, ConfigError, Rejected, Replicated, command, prepare_deploy, query
 from raft_engine.recipes import deploying
-from raft_engine.recipes.versions import returning
 from raft_engine.recipes.versions.replaying import may_fail_from_start
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
@@ -20,12 +19,8 @@ from tests.service.services import REPLAYING, node_of
 
 NODES = (1, 2)
 PLAIN: list[tuple[str, str]] = []
-UNREAD = [*FEE, *FEE_FOR_GOOD]
-UNUSED = [*UNREAD, NO_FEE_FLAG[1]]
-RETIRED = [*UNREAD, *NO_FEE_FLAG]
 FIXED = [("#methods", REFUND)]
 RECEIPTS = [("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")]
-PEAK = [("#attribute", "peak: int"), ("#effect", "peak = self.peak\n        self.peak = max(peak, self.price)")]
 
 
 class Stock(Replicated):
@@ -62,35 +57,6 @@ class Sites(Stock):
 
 class StockAgain(Stock):
     raft_retired = ("by_site", "has_sites")
-
-
-class SitesForGood(Stock):
-    """The first deploy that retires the flag."""
-
-    by_site: dict[str, int]
-    has_sites: bool
-
-    @command
-    def sell(self, count: int) -> None:
-        self.stock -= count
-        self.by_site["main"] -= count
-
-    @command
-    def use_sites(self, is_on: bool = True) -> None:
-        pass
-
-    @query
-    def left(self) -> int:
-        return sum(self.by_site.values())
-
-
-class SitesWithoutFlag(Stock):
-    by_site: dict[str, int]
-
-    @command
-    def sell(self, count: int) -> None:
-        self.stock -= count
-        self.by_site["main"] -= count
 
 
 class AsyncSites(Sites, Awaited): ...
@@ -192,14 +158,6 @@ def test_a_single_node_hides_nothing_until_it_has_announced_its_version():
     assert cluster.restarted(Sites, cluster.snapshot(1)).raft_reading(lambda stock: stock.has_sites, [1])
 
 
-@pytest.mark.parametrize("is_cleared", [False, True])
-def test_a_rollback_warns_of_a_flag_that_is_still_set(is_cleared, caplog):
-    _, app = with_sites()
-    app.use_sites(not is_cleared)
-    prepare_deploy(app, Stock)
-    assert is_cleared != ("has_sites" in caplog.text)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("new", [Sites, AsyncSites])
 def test_the_check_finds_outdated_data_unless_the_flag_is_cleared(new, caplog):
@@ -220,102 +178,14 @@ def test_the_check_passes_a_flag_that_returns_without_harm(old, new, warns, capl
     assert warns == ("brings back" in caplog.text)
 
 
-def after(*history, is_set=True):
-    """Return a cluster that has run these edits of the template. The flag is set as soon as it exists."""
+def after(*history):
+    """Return a cluster that has run these edits of the template."""
     cluster = MemoryCluster(dict.fromkeys(NODES, version(*history[0]).Served))
     for edits in history:
         module = version(*edits)
         deploy(cluster, module.Served)
         cluster.client(module.Served).book(module.Booking(seat="1A"))
-        if edits is FEE and is_set:
-            cluster.client(module.Served).enable_has_fee()
     return cluster
-
-
-def objection_to(edits, cluster, running=None):
-    state = cluster.restarted(version(*edits).Served, cluster.snapshot(1)).raft_state
-    needs = Needs(f"{(running or cluster.nodes[2]).raft_program()}/values")
-    return returning.objection(state, returning.returning_readers(state, NODES), 2, needs)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("history", "starting"),
-    [
-        pytest.param([FEE, UNUSED, RETIRED], FEE, id="as the guide says"),
-        pytest.param([FEE, UNREAD, RETIRED], FEE, id="the first deploy keeps the setter"),
-        pytest.param([PLAIN, FEE, UNUSED, PLAIN], FEE, id="the last version looks like the first"),
-        pytest.param([FEE, UNUSED, RETIRED], [*FEE, *FIXED], id="the old code with an addition"),
-    ],
-)
-def test_a_version_that_reads_a_retired_flag_is_refused(history, starting):
-    assert "has_fee, which node 2 has retired" in objection_to(starting, after(*history))
-    assert "" == objection_to(starting, after(*history, is_set=False))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("history", "starting"),
-    [
-        pytest.param([FEE, UNUSED, RETIRED], UNUSED, id="one version back"),
-        pytest.param([FEE, UNREAD, RETIRED], UNREAD, id="one version back, with the setter"),
-        pytest.param([FEE, UNUSED, RETIRED, UNUSED], FEE, id="one version at a time"),
-        pytest.param([PLAIN, FEE, PLAIN], FEE, id="a deploy after a rollback"),
-        pytest.param([PLAIN, FEE, PLAIN, FIXED], FEE, id="a deploy after a rollback and a fix"),
-        pytest.param([RECEIPTS, PLAIN], RECEIPTS, id="an attribute that affects only itself"),
-        pytest.param([PLAIN, PEAK, PLAIN, FIXED], PEAK, id="a harmless attribute after a rollback and a fix"),
-        pytest.param([PEAK, PEAK[:1], PLAIN], PEAK, id="a harmless attribute after its retirement"),
-    ],
-)
-def test_other_versions_may_start(history, starting):
-    assert "" == objection_to(starting, after(*history))
-
-
-@pytest.mark.slow
-def test_a_member_whose_version_has_changed_meanwhile_does_not_object():
-    assert "" == objection_to(FEE, after(FEE, UNUSED, RETIRED), running=version(*UNUSED).Served())
-
-
-@pytest.mark.slow
-def test_a_member_that_announces_the_same_version_during_the_question_does_not_object():
-    cluster = after(FEE, UNUSED, RETIRED, FEE)
-    needs = Needs(f"{cluster.nodes[2].raft_program()}/values")
-    assert "" == returning.objection(cluster.nodes[1].raft_state, {"has_fee": "book"}, 2, needs)
-
-
-@pytest.mark.slow
-def test_a_rollback_that_has_begun_can_be_finished():
-    cluster = after(FEE, UNUSED, RETIRED)
-    deploy(cluster, version(*FEE).Served, [1])
-    assert "" == objection_to(FEE, cluster)
-
-
-@pytest.mark.slow
-def test_a_rollback_past_a_retired_flag_cannot_be_prepared():
-    cluster = after(FEE, UNUSED, RETIRED)
-    flagged, unused = version(*FEE).Served, version(*UNUSED).Served
-    app = cluster.client(flagged)
-    with pytest.raises(Rejected, match=r"has_fee.*one version at a time"):
-        prepare_deploy(app, flagged)
-    assert cluster.nodes[1].raft_state.programs.expected is None
-    app.raft_send(deploying._EXPECT, flagged().raft_state.full_program.encoded)  # as an earlier release sends it
-    for cls in (unused, flagged):
-        prepare_deploy(app, cls)
-        deploy(cluster, cls)
-
-
-@pytest.mark.parametrize("retiring", [[SitesForGood], [SitesForGood, SitesWithoutFlag]], ids=["unused", "removed"])
-def test_a_version_without_the_data_behind_a_retired_flag_is_reached_only_in_steps(retiring):
-    cluster, app = with_sites()
-    for cls in retiring:
-        deploy(cluster, cls)
-    with pytest.raises(Rejected, match=r"by_site.*retired flag has_sites.*one version at a time"):
-        prepare_deploy(app, Stock)
-    for cls in [*retiring[:-1], Sites, Stock]:
-        prepare_deploy(app, cls)
-        deploy(cluster, cls)
-        app.sell(1)
-    assert 99 - len(retiring) == cluster.client(Stock).left()
 
 
 @pytest.mark.slow
@@ -323,38 +193,6 @@ def test_a_version_without_the_data_behind_a_retired_flag_is_reached_only_in_ste
 def test_one_run_of_the_check_tries_the_flag_both_ways(seed):
     with pytest.raises(AssertionError, match="brings back by_site"):
         check_upgrade(Stock, Sites, seed=seed, runs=1)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("is_set", "nodes"), [(False, 2), (True, 1)], ids=["the flag is off", "a single node"])
-def test_it_can_be_prepared_if_no_nodes_can_differ(is_set, nodes):
-    cluster = after(FEE, UNUSED, RETIRED, is_set=is_set)
-    cluster.nodes = dict([*cluster.nodes.items()][:nodes])
-    prepare_deploy(cluster.client(version().Served), version(*FEE).Served)
-
-
-async def restart_all(services, edits):
-    cls = version(*edits).Served
-    await services.stop()
-    await services.start(state_machine=cls)
-    for raft in services.rafts.values():
-        await raft.state_machine.reserve("1A")
-
-
-@pytest.mark.slow
-async def test_a_node_is_refused_beside_members_that_have_retired_its_flag_but_a_whole_restart_is_not(started):
-    services = await started(3, machine=version(*FEE).Served)
-    await until(lambda: 3 == len(services.rafts[1].state_machine.raft_state.programs.of_members))
-    await services.rafts[1].state_machine.enable_has_fee()
-    for edits in (UNUSED, RETIRED):
-        await restart_all(services, edits)
-    await services.rafts[1].state_machine.unpaid()  # so that its last snapshot has every announcement
-    await services.stop(1)
-    with pytest.raises(ConfigError, match=r"has_fee.*one version at a time"):
-        await services.open(1, state_machine=version(*FEE).Served)
-    await services.start(1, state_machine=version(*RETIRED).Served)
-    await restart_all(services, FEE)
-    assert await services.rafts[3].state_machine.look(lambda app: app.has_fee)
 
 
 @pytest.mark.slow

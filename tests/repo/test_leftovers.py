@@ -39,6 +39,21 @@ LEFTOVERS = [
         "A member of 0.9.0 computes another digest of a state below version 4, and would count as diverged.",
     ),
     (
+        "raft_engine/recipes/replicated.py",
+        "Needs(readers=",
+        "A node of 0.9.0 that lacks an attribute starts unless a member names a command that reads it.",
+    ),
+    (
+        "raft_engine/recipes/versions/removing.py",
+        "change_that_needs_fingerprints",
+        "A member of 0.9.0 notices neither an edit nor a retirement.",
+    ),
+    (
+        "raft_engine/recipes/versions/admission.py",
+        "PREPARATION",
+        "A member of 0.9.0 would accept an edited class under the name of the entry.",
+    ),
+    (
         "raft_engine/management/routes/calls.py",
         "_Version",
         "A client of 0.9.0 sends this field with each call.",

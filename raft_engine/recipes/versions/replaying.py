@@ -23,12 +23,11 @@ from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored.state import DROPPED, TRACKED, State
 from raft_engine.recipes.versions.edits import edited_commands, fingerprint, is_edited, runs_alike
 
-logger = logging.getLogger("raft_engine.recipes")
-
-
 PREPARE_FIRST: Final = (
     "start this node with its previous version, call prepare_deploy, take snapshots, and deploy again (docs/deploys.md)"
 )
+
+logger = logging.getLogger("raft_engine.recipes")
 
 
 def may_fail_from_start(state: State, members: Collection[int]) -> bool:
