@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,7 +14,7 @@ from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from tests.recipes.golden import stored
-from tests.recipes.versions import REFUND, TEMPLATE, version
+from tests.recipes.versions import REFUND, TEMPLATE, as_of_0_9, version
 
 DECLARED = ("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")
 THROUGH_A_FUNCTION = (
@@ -91,7 +92,8 @@ class New(Replicated):
 def shop(effect, tmp_path, monkeypatch):
     (tmp_path / "deployed_shop.py").write_text(SHOP.format(effect=effect))
     monkeypatch.syspath_prepend(tmp_path)
-    yield importlib.import_module("deployed_shop")
+    module = importlib.import_module("deployed_shop")
+    yield SimpleNamespace(Old=as_of_0_9(module.Old), New=as_of_0_9(module.New))
     del sys.modules["deployed_shop"]
 
 
@@ -140,7 +142,9 @@ def test_a_present_snapshot_may_lack_an_unused_counter(shop, caplog):
 @new_attributes
 def test_a_prepared_rollback_works_beside_writes(edits):
     old, new = version(), version(*edits)
-    cluster = MemoryCluster({1: new.Served, 2: new.Served})
+    cluster = MemoryCluster({1: old.Served, 2: old.Served})
+    for node in (1, 2):
+        cluster.restart(node, new.Served, None)
     book(cluster, old)
     prepare_deploy(cluster.client(new.Served), old.Served)
     for module in (new, old, new):  # a restart with the same version changes nothing
@@ -165,7 +169,7 @@ def test_a_prepared_deploy_holds_back_other_commands_until_it_is_cancelled():
 def test_an_invalid_program_is_not_written():
     cls = version().Served
     with pytest.raises(Rejected, match="prepare_deploy"):
-        MemoryCluster({1: cls}).client(cls).raft_send(deploying._EXPECT, b"\x01")
+        MemoryCluster({1: cls}).client(cls).raft_send(deploying._PREPARE, b"\x01", [])
 
 
 def test_a_command_waits_if_its_versions_store_the_effect_in_different_attributes():
@@ -180,17 +184,17 @@ def test_an_entry_of_version_4_only_warns_of_an_attribute_that_the_node_lacks(ca
     assert "receipts" in caplog.text
 
 
-def test_edited_code_warns_once_if_it_applies_earlier_entries(tmp_path, monkeypatch, caplog):
+def test_edited_code_warns_once_if_it_applies_entries_without_a_fingerprint(tmp_path, monkeypatch, caplog):
     for name, effect in (("before_edit", ""), ("after_edit", "raise ValueError")):
         (tmp_path / f"{name}.py").write_text(TEMPLATE.replace("(#base)", "").replace("#effect", effect))
         monkeypatch.delitem(sys.modules, name, raising=False)
     monkeypatch.syspath_prepend(tmp_path)
     old, new = map(importlib.import_module, ("before_edit", "after_edit"))
-    cluster, booking = MemoryCluster({1: old.App}), old.Booking()
+    cluster, booking = MemoryCluster({1: as_of_0_9(old.App)}), old.Booking()
     booking.seat = "1A"
     for _ in range(2):
         cluster.client(old.App).book(booking)
-    cluster.restart(1, old.App, None)
+    cluster.restart(1, as_of_0_9(old.App), None)
     cluster.restart(1, new.App, cluster.snapshot(1))
     cluster.client(new.App).pay("1A", new.Method.CARD)
     assert [] == caplog.messages

@@ -7,32 +7,22 @@ import ast
 import pytest
 
 from raft_engine import ConfigError, NotYetSupported, Rejected, prepare_deploy
+from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.recipes.versions.admission import entry_for
-from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.versions.replaying import may_fail_from_start
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from raft_engine.types.deploys import Needs
 from tests.polling import until
 from tests.recipes.banks import Bank, deploy, running
+from tests.recipes.versions import as_of_0_9
 from tests.service.services import REPLAYING
 
 FREE = Bank()
 CHARGING = FREE.then(fee=5)
 PADDED = FREE.then(padding=1, is_declared=True)
 FLAGGED = FREE.then(flags=("has_bonus",), is_declared=True)
-
-
-def as_of_0_9(bank):
-    """Return a function that makes a member whose program has no fingerprints."""
-
-    def make():
-        machine = bank.cls()
-        machine.raft_state.full_program = machine.raft_state.full_program.without_edits()
-        return machine
-
-    return make
 
 
 def test_an_edited_command_pauses_from_the_preparation_until_the_last_member_has_it():
@@ -76,7 +66,8 @@ def test_a_declaration_holds_only_for_its_two_versions():
 
 
 def test_an_edit_behind_a_flag_is_equivalent_only_while_the_flag_is_set_aside():
-    cluster, _ = running(FLAGGED)
+    cluster, _ = running(FREE)
+    deploy(cluster, FLAGGED)
     app = cluster.client(FLAGGED.cls)
     app.set_has_bonus(True)
     before = cluster.snapshot(2)
@@ -111,7 +102,7 @@ def test_an_edit_keeps_an_empty_node_from_the_whole_log():
 
 @pytest.mark.parametrize("later", [FLAGGED.then(fee=5), FLAGGED.retiring("has_bonus")], ids=["edit", "retirement"])
 def test_a_member_without_fingerprints_counts_as_unchanged_and_keeps_a_change_from_being_prepared(later):
-    cluster = MemoryCluster({1: FLAGGED.cls, 2: as_of_0_9(FLAGGED)})
+    cluster = MemoryCluster({1: FLAGGED.cls, 2: as_of_0_9(FLAGGED.cls)})
     app = cluster.client(FLAGGED.cls)
     assert [100, 100] == [cluster.client(FLAGGED.cls, node).deposit(node, 100) for node in (1, 2)]
     prepare_deploy(app, FLAGGED.cls)
@@ -160,7 +151,7 @@ async def test_a_forgotten_preparation_ends_the_start_and_loses_nothing(started,
 async def test_an_edit_does_not_start_beside_a_running_member_without_fingerprints(started, monkeypatch):
     services = await started(3, machine=FREE.cls)
     await services.stop(3)
-    await services.start(3, state_machine=as_of_0_9(FREE))
+    await services.start(3, state_machine=as_of_0_9(FREE.cls))
     older = services.rafts[3].state_machine
     monkeypatch.setitem(vars(older), "_raft_needs", lambda _members: Needs())
     for raft in services.rafts.values():

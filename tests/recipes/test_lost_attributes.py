@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raft_engine import ConfigError, Rejected, Replicated, Shared, command, new_cluster, prepare_deploy, query
+from raft_engine import ConfigError, Rejected, Replicated, Shared, command, new_cluster, query
 from raft_engine.recipes.versions import starting
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import in_memory
@@ -55,8 +55,8 @@ async def test_a_node_that_starts_without_a_quorum_stops_once_it_has_one(started
 async def test_a_running_member_knows_that_a_zero_is_data(started):
     services = await with_data(started, 3, SOLD_OUT)
     await services.stop(1)
-    await services.start(1, state_machine=version().Served)
-    await until(lambda: "lacks the attribute left" in (node_of(services.rafts[1]).fatal or ""))
+    with pytest.raises(ConfigError, match="lacks the attribute left"):
+        await services.start(1, state_machine=version().Served)
 
 
 @pytest.mark.slow
@@ -97,12 +97,9 @@ async def test_a_restore_under_another_id_does_not_hide_a_renamed_attribute(star
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_prepared", [False, True])
-async def test_a_declared_removal_starts_and_never_stops_a_later_version(started, is_prepared):
+async def test_a_declared_removal_starts_and_never_stops_a_later_version(started):
     services = await with_data(started, 3)
-    if is_prepared:
-        await prepare_deploy(services.rafts[1].state_machine, version().Served)
-    for edits in ([] if is_prepared else RETIRED, []):
+    for edits in (RETIRED, []):
         for node in (1, 2, 3):
             await services.stop(node)
             await services.start(node, state_machine=version(*edits).Served)

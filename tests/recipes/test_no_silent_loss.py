@@ -3,6 +3,7 @@ Queries give the same answer on every member, and that answer is current.
 
 A seed draws a class, and a life of deploys, with calls between all steps. A deploy may be rolled back by one or two
 versions, and then be repeated. At any step, a member may stop, catch up from a snapshot while it runs, or be rebuilt.
+The classes have no source text, and so no fingerprints. test_random_deploys.py has edits and retirements.
 """
 
 from __future__ import annotations
@@ -18,10 +19,9 @@ from raft_engine.recipes import replicated
 from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.values.exact import CannotKeep
-from raft_engine.recipes.versions import removing, replaying, returning, set_aside
+from raft_engine.recipes.versions import replaying, set_aside
 from raft_engine.testing.memory_cluster import MemoryCluster
-from raft_engine.types.deploys import Needs
-from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, USES, version
+from tests.recipes.versions import ALLOWED, FEE, USES, version
 
 SEEDS = range(40)
 NODES = (1, 2, 3)
@@ -59,12 +59,6 @@ COPY = [
 ]
 """A copy of other data behind a flag, as in "Edit a command". The query answers from the copy."""
 NEW_NAMES = [("has_copy", "has_second_copy"), ("copied_seats", "seats_copied_again")]
-RETIREMENTS = [
-    [[*FEE_FOR_GOOD, NO_FEE_FLAG[1]], [NO_FEE_FLAG[0]]],
-    [FEE_FOR_GOOD, NO_FEE_FLAG],
-    [FEE_FOR_GOOD + NO_FEE_FLAG],
-]
-"""The deploys that retire a flag: as the guide says, with its command emptied only in the end, and all at once."""
 
 
 def ledger(name, chance, *, may_be_unstorable=False):
@@ -101,16 +95,12 @@ class Life:
     def run(self):
         rows = sorted(self.chance.sample([*ALLOWED], 2), key=[*ALLOWED].index)
         changes = [[ALLOWED[row][0], *USES.get(row, ())] for row in rows]
-        retirement = self.chance.choice(RETIREMENTS)
-        for steps in ([ledger("receipts", self.chance)], [COPY], retirement):
+        for steps in ([ledger("receipts", self.chance)], [COPY]):
             at = self.chance.randint(0, len(changes))
             changes[at:at] = steps
         for change in changes:
             self.disturb()
-            if change in retirement:
-                self.snapshot_all(purges=True)
-            if change not in retirement[1:] or FEE_FOR_GOOD[0] in self.edits:
-                self.deploy(change)
+            self.deploy(change)
         self.disturb()
 
     def deploy(self, change):
@@ -152,7 +142,7 @@ class Life:
                 break
         for cls in self.versions[self.versions.index(self.running[1]) + 1 :]:
             self.disturb()
-            self.snapshot_all(purges=True)  # a retirement asks for this
+            self.snapshot_all(purges=True)
             assert self.roll(cls), "a version is refused when it is deployed again"
         self.set_flags()
 
@@ -264,22 +254,10 @@ class Life:
             machine = self.cluster.restarted(cls, self.snapshots[node])
         except (UnknownCall, Damaged):
             return False
-        if self.objection(machine.raft_state, other=node % len(NODES) + 1):
-            return False
         self.running[node], self.cluster.nodes[node] = cls, machine
         self.cluster._announce()
         self.book()
         return True
-
-    def objection(self, state, other):
-        """Ask another member, as recipes/versions/starting.py does."""
-        removed = removing.removed_attributes(state, NODES)
-        returned = returning.returning_readers(state, NODES)
-        if not removed and not returned:
-            return ""
-        member = self.cluster.nodes[other]
-        needs = Needs(f"{member.raft_program()}/values", readers=removing.readers(member.raft_state))
-        return removing.objection(state, removed, other, needs) or returning.objection(state, returned, other, needs)
 
     def book(self, but=None):
         node = self.chance.choice([node for node in NODES if node != but])
@@ -328,15 +306,9 @@ EMPTIED_CACHE = [*CACHE, ("self.revision += 1", "self.counted_revision = -1")]
 FAULTS = {
     "a snapshot leaves data out": ([returns(Tracker, "_holds_data", False)], "lost a change to accounts", 1),
     "nothing names what is set aside": ([returns(set_aside, "set_aside", None)], "lost a change to (receipts|notes)", 0),
-    "a flag may go while it is read": ([returns(removing, "objection", "")], "differs", 2),
     "commands empty the cache": ([(sys.modules[__name__], "CACHE", EMPTIED_CACHE)], "the answers disagree", 0),
     "a rollback leaves the flags set": ([returns(Life, "clear_flags", None)], "all members give an old answer", 2),
     "queries see what is set aside": ([returns(replicated, "hidden_from_queries", ())], "all members give an old answer", 2),
-    "a rollback may pass a retired flag": (
-        [returns(returning, "_was_kept_unused", False), returns(returning, "_has_outlived", False)],
-        "differs",
-        0,
-    ),
     "a rebuilt node replays a newer version": ([returns(replaying, "may_fail_from_start", False)], "cannot be rebuilt", 2),
 }
 """The replacements that plant a fault, the finding, and the seed at which the search begins."""

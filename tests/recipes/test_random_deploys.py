@@ -160,9 +160,9 @@ class Team:
         assert 1 == len({*self.running.values()})
         last = next(self.keys)
         self.credits[last] = await self.app().deposit(last, 100)  # nothing pauses any longer
-        credits, notes = {**self.credits}, {*self.notes}
+        promised, notes = {**self.credits}, {*self.notes}
         for node, raft in self.services.rafts.items():
-            assert credits.items() <= (await raft.state_machine.credits()).items(), f"node {node} has changed a credit"
+            assert promised.items() <= (await raft.state_machine.credits()).items(), f"node {node} has changed a credit"
             assert notes <= await raft.state_machine.look(lambda bank: {*bank.notes})
 
     async def compare(self):

@@ -7,14 +7,13 @@ import time
 
 import pytest
 
-from raft_engine import Awaited, ConfigError, Rejected, Replicated, command, prepare_deploy, query
-from raft_engine.recipes import deploying
+from raft_engine import Awaited, Replicated, command, prepare_deploy, query
+from raft_engine.recipes.versions.edits import equivalence
 from raft_engine.recipes.versions.replaying import may_fail_from_start
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
-from raft_engine.types.deploys import Needs
 from tests.polling import until
-from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, REFUND, version
+from tests.recipes.versions import ALLOWED, REFUND, version
 from tests.service.services import REPLAYING, node_of
 
 NODES = (1, 2)
@@ -53,6 +52,9 @@ class Sites(Stock):
     @query
     def left(self) -> int:
         return sum(self.by_site.values()) if self.has_sites else self.stock
+
+
+Sites.raft_equivalent = {"sell": equivalence("sell", Stock().raft_state.full_program, Sites().raft_state.full_program)}
 
 
 class StockAgain(Stock):
@@ -197,9 +199,13 @@ def test_one_run_of_the_check_tries_the_flag_both_ways(seed):
 
 @pytest.mark.slow
 async def test_a_deploy_after_a_rollback_warns_of_a_flag_that_returns(started, caplog):
-    services = await started(1, machine=Sites)
+    services = await started(1, machine=Stock)
+    await services.rafts[1].state_machine.sell(1)
+    await services.stop()
+    await services.start(state_machine=Sites)
     await services.rafts[1].state_machine.use_sites()
-    for cls in (StockAgain, Sites):
+    await prepare_deploy(services.rafts[1].state_machine, Stock)
+    for cls in (Stock, Sites):
         assert "the earlier value" not in caplog.text
         await services.stop()
         await services.start(state_machine=cls)
@@ -233,15 +239,15 @@ async def test_a_rolled_back_node_purges_only_its_first_entry(started):
 
 
 @pytest.mark.slow
-async def test_a_node_that_cannot_replay_an_entry_names_the_steps_of_a_rebuild(started):
-    services = await started(1, machine=Sites, config=REPLAYING)
+async def test_a_node_that_learns_of_an_entry_that_it_cannot_replay_names_the_steps_of_a_rebuild(started):
+    services = await started(3, machine=Sites, config=REPLAYING)
     await services.rafts[1].state_machine.use_sites()
-    await services.rafts[1].state_machine.sell(1)
     await services.stop()
-    await services.start(state_machine=Stock)
+    await services.start(1, state_machine=Stock)
+    await services.start(2, 3)
     node = node_of(services.rafts[1])
     await until(lambda: node.fatal)
-    assert re.search(r"that version.*; hint: .*purge-log.*rejoin-node", node.fatal)
+    assert re.search(r"previous version.*; hint: .*purge-log.*rejoin-node", node.fatal)
 
 
 def test_a_prepared_rollback_counts_but_a_deploy_under_way_does_not():

@@ -60,10 +60,10 @@ def test_an_existing_command_may_use_an_addition_as_its_row_says(row):
         ([FIELD, ("#effect", "booking.wheelchair = True")], "differ"),
         ([("self.price +", "self.price * 2 +")], "differ"),
         ([("#attribute", "count: int"), ("self._number += 1", "self.count += 1")], "book changes the attribute count"),
-        ([("#field", "row: int")], "requires row"),
-        ([("#field", "id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)")], "requires id"),
+        ([("#field", "row: int")], "field row of Booking is new"),
+        ([("#field", "id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)")], "field id of Booking is new"),
         ([("def pay(", "def pay_now(")], "has no command 'pay'"),
-        ([('    CASH = "cash"', "")], "has no member 'cash'"),
+        ([('    CASH = "cash"', "")], "'cash' is not a valid Method"),
         ([("paid: Method | None = None", "paid: Method | None = Method.CASH")], "differ"),
     ],
 )
@@ -226,7 +226,7 @@ def test_an_earlier_version_refuses_data_that_it_cannot_hold(edit, record, call,
     call(cluster.client(new.Served), new)
     with pytest.raises(Damaged, match=message):
         cluster.restarted(old.Served, cluster.snapshot(1))
-    with pytest.raises(UnknownCall, match="that version"):
+    with pytest.raises(UnknownCall, match="previous version"):
         cluster.restarted(old.Served, None)
 
 

@@ -91,9 +91,6 @@ def behind_a_flag(flag, effect):
 
 
 FEE = behind_a_flag("has_fee", "self.charged.append(5)")
-FEE_FOR_GOOD = [("if self.has_fee: ", "")]
-NO_FEE_FLAG = [("has_fee: bool", 'raft_retired = ("has_fee",)'), ("self.has_fee = True", "pass")]
-"""With the two lists before it, the three deploys in the life of a flag."""
 USES = {
     "a new parameter": [("return True", "self.charged += [tip] if tip else []\n        return True")],
     "a new attribute": [("#effect", "self.notes[booking.seat] = booking\n        #effect")],
@@ -143,3 +140,14 @@ def version(*edits, record="dataclass", template=TEMPLATE, has_source=False):
     exec(compile(source, getattr(module, "__file__", name), "exec", dont_inherit=True), vars(module))
     module.Served = vars(module)[re.search(r"class (\w+)\(Replicated", source)[1]]
     return module
+
+
+def as_of_0_9(cls):
+    """Return a function that makes an object of the class, whose program has no fingerprints."""
+
+    def make():
+        machine = cls()
+        machine.raft_state.full_program = machine.raft_state.full_program.without_edits()
+        return machine
+
+    return make

@@ -138,7 +138,9 @@ def _check_effect_is_kept(command: str, programs: dict[int, Program]) -> None:
 
     changed_by_any = set.union(*changes_per_program)
     for name in sorted(changed_by_any):
-        if lacking := [node for node, program in programs.items() if name not in {*program.all_attributes, *program.retired}]:
+        if lacking := [
+            node for node, program in programs.items() if name not in {*program.all_attributes, *program.retired}
+        ]:
             raise NotYetSupported(
                 f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
             )

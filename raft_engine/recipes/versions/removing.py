@@ -83,8 +83,7 @@ def why_data_is_lost(state: State, members: Collection[int], filled: Collection[
 
 def _keep_or_retire(version: Program, lost: list[str]) -> str:
     return (
-        "keep the attribute under its name; "
-        f"to drop the data, add raft_retired = {(*version.retired, *lost)!r} to the class"
+        f"keep the attribute under its name; to drop the data, add raft_retired = {(*version.retired, *lost)!r} to the class"
     )
 
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection
 from collections.abc import Set as AbstractSet
+from typing import Final
 
 from raft_engine.recipes.calling.codec import ExactCall, Neutral
 from raft_engine.recipes.definition.calls import OTHER_VERSION, Call, UnknownCall

@@ -38,7 +38,8 @@ async def check_start(state: State, raft: ServiceRaft) -> None:
     if state.programs.of_members.get(raft.node_id) == state.full_program.id:
         return
     running = {raft.node_id, *await _answers_of_members(raft)}
-    has_quorum = 2 * len(running.intersection(membership.voter_ids)) > len(membership.voter_ids)
+    voters = membership.voter_ids()
+    has_quorum = 2 * len(running.intersection(voters)) > len(voters)
     if not has_quorum and not removing.why_data_is_lost(state, membership.nodes):
         return
     try:
@@ -91,7 +92,9 @@ async def warn_of_revived(state: State, raft: ServiceRaft) -> None:
     running = state.programs.running(outline_of(raft).membership.membership.nodes).values()
     lacking = [state.full_program.set_aside_for(program) for program in running]
     added = sorted(set.intersection(*lacking)) if lacking else []
-    if added and (revived := await raft.look(InThread(lambda _: [*filter(state.tracker.is_hidden_by_setting_aside, added)]))):
+    if added and (
+        revived := await raft.look(InThread(lambda _: [*filter(state.tracker.is_hidden_by_setting_aside, added)]))
+    ):
         logger.warning(
             "once every member runs this version, commands see the earlier value of %s again, which may be outdated (hint: %s)",
             ", ".join(revived),
