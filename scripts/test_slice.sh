@@ -21,9 +21,7 @@ else
 fi
 "$uv" pip install --quiet --python "$home" --overrides "$home/versions.txt" --editable . --group pytest
 
-"$home/bin/python" -m pytest -q --tier quick --tier slow \
-    tests/recipes/test_uses.py
-"$home/bin/python" -m pytest -q --tier quick --tier slow tests/recipes/test_fingerprints.py tests/recipes/test_unrepeatable.py
+"$home/bin/python" -m pytest -q --tier quick --tier slow tests/recipes/test_uses.py tests/recipes/test_fingerprints.py tests/recipes/test_unrepeatable.py
 [ "${SLICE:-}" != bytecode ] || exit 0
 
 "$home/bin/python" -m pytest -q -n 4 --dist worksteal --tier quick --tier slow \
