@@ -61,7 +61,9 @@ def _may_advise_override(refusing: Finding) -> bool:
 def _with_overrides(command: Command, refusing: list[Finding]) -> Command:
     if not refusing:
         return command
-    return command.by_hand().with_options(override=[one.rule for one in refusing])
+    advised = command.options.get("override")  # a node's hint may name a rule that only a run can check
+    rules = [*(advised if isinstance(advised, list) else ()), *(one.rule for one in refusing)]
+    return command.by_hand().with_options(override=[*dict.fromkeys(rules)])
 
 
 def _refusing(

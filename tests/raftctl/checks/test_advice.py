@@ -28,6 +28,13 @@ def test_two_voters_without_data_can_rejoin_in_turn(raftctl, among_fakes):
         raftctl(f"{fix.removeprefix('raftctl ')} --dry-run")
 
 
+def test_an_override_in_the_hint_of_a_node_stays_beside_a_needed_one(raftctl, among_fakes):
+    with RejoinCluster(range(1, 6)).serving() as cluster:
+        cluster.nodes[5]["alarms"] = [{"code": "state_damaged"}]
+        cluster.nodes[2]["alarms"] = [{"code": "state_differs", "hint": "raftctl rejoin-node 3 --override source-agrees"}]
+        assert "raftctl rejoin-node 3 --override source-agrees --override others-healthy" in fixes(raftctl, "alarms")
+
+
 def test_advice_does_not_repeat_a_rejoin_that_is_permitted_already(cluster, raftctl):
     cluster.lose(3)
     cluster.target(3).update(revert_armed=True)
