@@ -98,7 +98,7 @@ class SharedQueue(Recipe[Owner_co]):
             wait_s: How long to wait for an item. None waits without a limit.
 
         Returns:
-            The item, or None if the queue is empty.
+            The item, or None if the queue is empty. A `take` that waits discards a None that a command has put.
 
         Raises:
             ForwardToLeader: The cluster does not answer, so the queue may not be empty.
