@@ -423,7 +423,9 @@ class Raft(Writes, EngineView):
             async with time_limit:
                 return await self._running.backups.make(
                     backup_id=backup_id,
-                    confirm=None if stale else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S),
+                    confirm=None
+                    if stale
+                    else lambda: Raft.read_index(self, timeout_s=CONFIRMED_WITHIN_S),  # also in a split
                     cover=lambda: self.trigger.snapshot(wait_s=SNAPSHOT_WAIT_S),
                 )
         except TimeoutError:

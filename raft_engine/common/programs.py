@@ -29,6 +29,10 @@ def hashes_own_snapshot(program: str) -> bool:
     return re.fullmatch(r"[^/]+/[0-9a-f]{12}/snapshot", program) is not None
 
 
+def is_replicated_class(program: str) -> bool:
+    return program.endswith("/values")
+
+
 def differing_parts(nodes: Collection[Mapping[str, str]]) -> list[str]:
     """Return the names of the attributes whose digests are not the same on all nodes."""
     names = {name for parts in nodes for name in parts}

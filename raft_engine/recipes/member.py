@@ -71,7 +71,7 @@ async def _admitted(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s:
     try:
         return await decoding(data, entry)
     except NotYetSupported:  # this node may not have applied the latest announcements
-        await raft.read(lambda _: None, timeout_s=timeout_s)
+        await raft.forwarder.catch_up(timeout_s)
         return await decoding(data, entry)
 
 
@@ -140,6 +140,7 @@ async def _watch(
         watcher = raft.value_queries  # for results that only an entry can change
     reply = await watcher.changed(query.data, known_result, min(wait_s, WATCH_MAX_S), query.may_take_long)
     check_in_service(outline_of(raft))
+    raft.forwarder.check_readable()
     return reply
 
 

@@ -195,6 +195,10 @@ class DamageWatch:
         remaining_difference = _NO_DIFFERENCE if equals_majority else self.note.differs
         self._update(is_copy=False, differs=remaining_difference)
 
+    def record_split(self, index: int) -> None:
+        """Record the entry after which no majority had one state, or 0. That is no damage, so the node stays in service."""
+        self._update(split_at=index)
+
     def halt_unless_only_voter(self, error: BaseException) -> bool:
         """Record the error with which applying has stopped, and halt the node unless it is the only voter.
 

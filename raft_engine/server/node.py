@@ -65,6 +65,7 @@ from raft_engine.types.ids import Incarnation, NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, is_removed
+from raft_engine.types.outcomes import Refusal
 
 if TYPE_CHECKING:
     from raft_engine.management.http.server import ManagementServer
@@ -542,6 +543,11 @@ class Node:
         return self._decommissioned.refused(noted, self.raft.metrics())
 
     # -- what the endpoint sees --------------------------------------------------------------------
+
+    @property
+    def read_refusal(self) -> Refusal | None:
+        """Why the application may not read linearizably, if the latest engine's scrub forbids that."""
+        return None if self._scrub is None else self._scrub.read_refusal
 
     @property
     def scrub(self) -> Scrub | None:

@@ -25,6 +25,10 @@ round has verified its state.
 A node leaves service only if its digest proves damage. The bytes of an application's own snapshot
 may differ for equal states, so there a difference only raises an alarm. `damage.may_blame` is false in that case.
 
+The voters of a replicated class are *split* if all have given a digest, and no majority agrees. Each node that sees
+this refuses the application's linearizable reads, until it is in a majority again. It stays in service otherwise: the
+repair needs a leader, raftctl's keys and ready nodes, and a command or a deploy may be what ends the split.
+
 Each round also checks that no log segment was removed or cut short.
 
 A node that is halted, or whose disk has failed a read, does not wait for a round: see `Scrub.examine`.
@@ -50,7 +54,14 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, differing_parts, hashes_own_snapshot, in_parts
+from raft_engine.common.programs import (
+    ENCODING_CAUSE,
+    SUPPLY_DIGEST,
+    differing_parts,
+    hashes_own_snapshot,
+    in_parts,
+    is_replicated_class,
+)
 from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.digests import MARK_DATA, Digest
@@ -61,11 +72,12 @@ from raft_engine.server.damage_watch import UNVERIFIED, DamageWatch
 from raft_engine.storage.directory.data_dir import SCRUB_FILE, DataDir
 from raft_engine.storage.files import FILE_MODE
 from raft_engine.storage.identity import Copied
-from raft_engine.types.comparison import Comparison, DigestAnswer, compare
-from raft_engine.types.hints import Hint, run
+from raft_engine.types.comparison import SPLIT_VOTERS_MIN, Comparison, DigestAnswer, compare
+from raft_engine.types.hints import Hint, HintStep, run
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
+from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.unreadable import UNREADABLE
 
 PAUSE_PER_READ: Final = 1000
@@ -96,6 +108,12 @@ _SLOW_VOTER_WAIT_S: Final = 1.0
 DIGESTS_MAX: Final = 8
 """How many of its latest digests a node keeps for the questions of other nodes."""
 AFTER_A_DEPLOY: Final = "if a deploy changed what a command stores, the majority may be wrong, so check its data first"
+_SPLIT: Final = "no majority of the voters is known to have this node's state"
+_REFUSED_WHILE_SPLIT: Final = Refusal(
+    RefusalCode.RECOVERING,
+    f"reads are refused, because {_SPLIT} (alarm state_differs)",
+    hint=Hint(run("an operator must choose the data to keep", "raftctl doctor")),
+)
 NEW_MARK: Final = 0
 """A value that a question carries in place of an index. It asks the leader to append a mark."""
 
@@ -170,13 +188,15 @@ class Scrub:
 
         # What the rounds have found.
         self.damage = self._watch_damage()
+        if not self._compares_with_voters:  # the operator's way out, if the digests mislead
+            self.damage.record_split(0)
         self.last: Comparison | None = None
         self._digests: dict[int, Digest] = {}
         """The latest digests by index, oldest first."""
         self._disagreement = ""
         """The text of the alarm `state_differs`, or "" while there is no such alarm."""
         self._unverified_rounds = 0
-        """How many rounds have ended without verifying a copied directory."""
+        """How many rounds have ended without verifying a copied directory, or without ending a split."""
 
         # The schedule.
         self._stamp = data_dir.state_machine_path / SCRUB_FILE
@@ -185,7 +205,7 @@ class Scrub:
         self._read_took_s = read_s
         """How long the last clean read took or would have taken, or 0 if that is not known."""
         first_pause_s = self._first_pause_s(age_s)
-        due_in_s = 0 if self._has_finding else first_pause_s
+        due_in_s = 0 if self._has_finding or self._is_split else first_pause_s
         self._step = asyncio.create_task(self._begin_after(due_in_s), name="raft-scrub")
         self._engine_end = asyncio.create_task(raft.wait_over(), name="raft-scrub-end")
         self._engine_end.add_done_callback(lambda _: self._step.cancel())
@@ -212,6 +232,15 @@ class Scrub:
     def _is_unverified_copy(self) -> bool:
         return self.damage.note.is_copy
 
+    @property
+    def _is_split(self) -> bool:
+        return self.damage.note.split_at != 0
+
+    @property
+    def read_refusal(self) -> Refusal | None:
+        """Why the application may not read this node's state linearizably, or None if it may."""
+        return _REFUSED_WHILE_SPLIT if self._is_split else None
+
     def alarms(self) -> tuple[Alarm, ...]:
         """Return the most serious alarm about the state of this node, if there is one."""
         damage_alarms = self.damage.alarms()
@@ -224,14 +253,41 @@ class Scrub:
                 run("or rebuild this node", "raftctl rejoin-node", node_id),
             )
             return (Alarm("state_unverified", f"node {node_id} is out of service: {UNVERIFIED}", hint, node_id),)
-        if self._disagreement:
-            hint = Hint(
-                run("compare the nodes with", "raftctl verify digest") if self.damage.may_blame else SUPPLY_DIGEST,
-                "one cause is a deploy that changed what a command stores, even in a new field",
-                "another is a state machine that uses clocks, random numbers or local files",
-            )
-            return (Alarm("state_differs", self._disagreement, hint, node_id),)
-        return ()
+        if not self._disagreement and not self._is_split:
+            return ()
+        compare_nodes = run("compare the nodes with", "raftctl verify digest") if self.damage.may_blame else SUPPLY_DIGEST
+        causes = Hint(
+            "one cause is a deploy that changed what a command stores, even in a new field",
+            "another is a state machine that uses clocks, random numbers or local files",
+        )
+        if not self._is_split:
+            return (Alarm("state_differs", self._disagreement, Hint(compare_nodes, causes), node_id),)
+        detail = f"node {node_id} refuses reads: {self._disagreement or _SPLIT}"
+        return (Alarm("state_differs", detail, Hint(causes, *self._steps_to_keep_own_state(), compare_nodes), node_id),)
+
+    def _steps_to_keep_own_state(self) -> list[HintStep]:
+        """Return the commands that end a split by giving all voters this node's state, if the last round can tell them.
+
+        The snapshot and the purge make the leader send its state. From its log, a rebuilt node would compute another one.
+        """
+        node_id, voters = self._raft.node_id, self._raft.voter_ids
+        if self.last is None or not self.last.is_split or node_id not in voters:
+            return []
+        lacking_for_majority = len(voters) // 2 - len(self.last.equal)
+        steps = [
+            HintStep("remove the cause, and choose one node whose data replaces that of the others"),
+            run(f"to keep the data of node {node_id}", "raftctl trigger snapshot --node", node_id),
+            run("then", "raftctl purge-log --upto 1 --node", node_id),
+            run("then", "raftctl trigger transfer-leader --to", node_id),
+        ]
+        for position, other in enumerate(self.last.differing):
+            override = ""
+            if position < lacking_for_majority:
+                override = "--override source-agrees"
+            elif other != self.last.differing[-1]:  # the nodes that are left are outvoted by now, and out of service
+                override = "--override others-healthy"
+            steps.append(run("then", f"raftctl rejoin-node {other} {override}"))
+        return steps
 
     # -- answering other nodes ---------------------------------------------------------------------
 
@@ -283,8 +339,8 @@ class Scrub:
         if not self._wants_rounds:
             return math.inf
         pause_s = self._usual_pause_s()
-        if self._is_unverified_copy:
-            # A copy serves no requests until a round succeeds, so it retries early, and backs off after each failure.
+        if self._is_unverified_copy or self._is_split:
+            # The node serves no reads until a round succeeds, so it retries early, and backs off after each failure.
             backoff_s = (IDLE_S + self._read_took_s) * 2 ** min(self._unverified_rounds, 10)
             pause_s = min(pause_s, backoff_s)
         if self._compares_with_voters:
@@ -426,7 +482,7 @@ class Scrub:
             self._plan_next_round()
 
     def _plan_next_round(self) -> None:
-        if self._is_unverified_copy:
+        if self._is_unverified_copy or self._is_split:
             self._unverified_rounds += 1
         self._continue_with(self._begin_after(self._draw_pause_s()))
 
@@ -519,6 +575,7 @@ class Scrub:
         """Record that this node's state is wrong, or clear earlier findings, or only raise an alarm."""
         differing_answers = [answer for node in comparison.differing if (answer := answers[node])]
         self.last = comparison
+        self._update_split(comparison)
         parts_of_nodes = [digest.parts, *(answer.parts for answer in differing_answers)]
         difference = comparison.difference + in_parts(differing_parts(parts_of_nodes))
 
@@ -534,6 +591,15 @@ class Scrub:
             case _Verdict.EXPLAINED_BY_DEPLOY:
                 cause = "the nodes run different code, so an edited command is the likely cause"
                 self._set_disagreement(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
+
+    def _update_split(self, comparison: Comparison) -> None:
+        """Begin or end the refusal of reads. A round that lacks digests does neither, unless a majority agrees."""
+        if comparison.index < self.damage.note.split_at:
+            return  # after a restart, the nodes may agree on a state from before the split
+        if comparison.is_split and is_replicated_class(self._machine.program):
+            self.damage.record_split(comparison.index)
+        elif comparison.is_in_majority or len(self._raft.voter_ids) < SPLIT_VOTERS_MIN:
+            self.damage.record_split(0)
 
     def _verdict(self, comparison: Comparison, differing_answers: list[DigestAnswer]) -> _Verdict:
         """Judge this node's state. An unverified copy is suspect from the start, so it is judged more strictly."""

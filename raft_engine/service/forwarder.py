@@ -35,6 +35,7 @@ class Forwarder(WriteForwarder):
         is_closed: Callable[[], bool],
         no_leader: Callable[[str], RaftError],
         is_being_admitted: Callable[[], Awaitable[bool]],
+        read_refusal: Callable[[], Refusal | None],
     ) -> None:
         """Create the forwarder. `WriteForwarder` describes the other arguments.
 
@@ -42,11 +43,13 @@ class Forwarder(WriteForwarder):
             results: Keeps this node's results until the leader has said which entry is the forwarded write.
             is_closed: Returns whether no other engine will start on this node.
             is_being_admitted: Returns whether this empty node will be admitted without an operator.
+            read_refusal: Returns why the application may not read this node's state, even if it is up to date.
         """
         super().__init__(raft, cluster, tls, addresses, no_leader)
         self.results = results
         self.is_closed = is_closed
         self.is_being_admitted = is_being_admitted
+        self.read_refusal = read_refusal
         self._announcing: asyncio.TimerHandle | None = None
 
     async def _is_final(self, error: RaftError, deadline: float | None = None) -> bool:
@@ -92,6 +95,22 @@ class Forwarder(WriteForwarder):
         """Return when a read on this node is linearizable.
 
         Raises:
+            Refused: No quorum confirmed the read in time, or no majority has this node's state.
+            Fatal: The engine has stopped.
+        """
+        self.check_readable()
+        await self.catch_up(timeout_s)
+
+    def check_readable(self) -> None:
+        """Raise `Refused` if the application may not read this node's state."""
+        if (refusal := self.read_refusal()) is not None:
+            raise Refused(refusal)
+
+    async def catch_up(self, timeout_s: float = 10) -> None:
+        """Return when this node has applied every acknowledged write. The library's own work uses this instead of a
+        read, because it must go on while the states differ.
+
+        Raises:
             Refused: No quorum confirmed the read in time.
             Fatal: The engine has stopped.
         """
@@ -99,7 +118,7 @@ class Forwarder(WriteForwarder):
         deadline = now() + timeout_s
         while True:
             try:
-                await self.raft.read_index(timeout_s=max(0.0, deadline - now()))
+                await Raft.read_index(self.raft, timeout_s=max(0.0, deadline - now()))  # without the handle's check
             except (ForwardToLeader, Overloaded, Stopped) as error:
                 if now() + RETRY_S >= deadline or await self._is_final(error, deadline):
                     raise

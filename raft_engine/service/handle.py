@@ -21,13 +21,14 @@ from raft_engine.api.trigger import WAIT_S
 from raft_engine.common.system.threads import in_daemon_thread
 from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, Stopped, refused
 from raft_engine.runtime.cross_thread import check_process
+from raft_engine.runtime.tickets import Done
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.engines_watch import EnginesWatch
 from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.service.write_queue import HandedOverWrites
 from raft_engine.storage.interface import StateMachine
-from raft_engine.types.ids import NodeId
+from raft_engine.types.ids import LogIndex, NodeId, Ticket
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, ServerState
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, TriggerOutcome, WriteOutcome
@@ -246,13 +247,23 @@ class ServiceRaft(Raft):
             What `function` returns.
 
         Raises:
-            Refused: No quorum confirmed the read in time. It is safe to retry.
+            Refused: No quorum confirmed the read in time, or the nodes of a replicated class have the alarm
+                `state_differs` and refuse reads. It is safe to retry.
             Fatal: The engine has stopped.
         """
         if not self._home.is_current:
             return await self._home.run(lambda: self.read(function, timeout_s=timeout_s))
         await self.forwarder.until_readable(number("timeout_s", timeout_s))
         return await self.look(function)
+
+    async def read_index(self, *, lease: bool = False, timeout_s: float = 5) -> LogIndex:
+        """Wait as `Raft.read_index` does. This is also refused while different states make `read` refuse."""
+        self.forwarder.check_readable()
+        return await super().read_index(lease=lease, timeout_s=timeout_s)
+
+    def submit_read(self, lease: bool, wait_ms: float, done: Done) -> Ticket:
+        """Begin a read as `Raft.submit_read` does. This is also refused while different states make `read` refuse."""
+        return super().submit_read(lease, wait_ms, lambda outcome: done(self.forwarder.read_refusal() or outcome))
 
     async def finish_upgrade(self, *, wait_s: float = WAIT_S) -> TriggerOutcome:
         """Take the last step of an upgrade, after which no earlier release can run in the cluster or open its data.

@@ -202,6 +202,7 @@ class ApplicationHost(Host):
             is_closed=lambda: handle.is_closed,
             no_leader=handle.no_leader,
             is_being_admitted=lambda: node.member.forming.first.is_being_admitted(node.config.bootstrap or {}),
+            read_refusal=lambda: node.read_refusal,
         )
         return handle
 

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping
+from typing import Final
 
 import msgspec
 
 from raft_engine.types.ids import NodeId
+
+SPLIT_VOTERS_MIN: Final = 3
+"""With fewer voters, no node can be rebuilt from another, so a refusal of reads would have no way out."""
 
 
 class DigestAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -44,6 +48,7 @@ class Comparison(msgspec.Struct, frozen=True):
         missing: The voters that gave no digest.
         has_majority: Whether more than half of all voters have one state.
         is_in_majority: Whether this node has that state.
+        is_split: Whether each of at least three voters gave a comparable digest, and no majority has one state.
     """
 
     finished_at: float
@@ -54,6 +59,7 @@ class Comparison(msgspec.Struct, frozen=True):
     missing: tuple[NodeId, ...]
     has_majority: bool
     is_in_majority: bool
+    is_split: bool
 
     @property
     def difference(self) -> str:
@@ -98,4 +104,5 @@ def compare(
         missing=tuple(missing),
         has_majority=bool(majority_digests),
         is_in_majority=own.digest in majority_digests,
+        is_split=len(voters) >= SPLIT_VOTERS_MIN and not (majority_digests or missing or not_comparable),
     )

@@ -261,7 +261,8 @@ class Announcer:
         def due(_machine: object) -> list[bytes]:
             return due_entries(self._state, raft.node_id, members_of(raft), has_snapshot=raft.metrics().snapshot.index > 0)
 
-        entries = await raft.read(InThread(due))
+        await raft.forwarder.catch_up()
+        entries = await raft.look(InThread(due))
         await _check_may_announce(self._state, raft)
         for data in entries:
             await raft.client_write(data, forward=True)
@@ -337,7 +338,7 @@ class Announcer:
         """Catch up with the log, and wait until `run` has written the entries that are due. See `until_ready`."""
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
-        await raft.read(lambda _: None, timeout_s=timeout_s)  # catch up with the log
+        await raft.forwarder.catch_up(timeout_s)
         self._has_had_call = True
         remaining_s = max(0.0, deadline - now())
         try:

@@ -43,7 +43,7 @@ async def check_start(state: State, raft: ServiceRaft) -> None:
     if not has_quorum and not removing.why_data_is_lost(state, membership.nodes):
         return
     try:
-        await raft.read(lambda _: None, timeout_s=CATCH_UP_S)
+        await raft.forwarder.catch_up(CATCH_UP_S)
     except Refused:
         return
     except Fatal:  # the refusal below says why, unless the cause is no matter of versions

@@ -28,11 +28,13 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
         reason: The damage that a read has found.
         differs: How the state differs from that of other nodes.
         is_copy: Whether the state comes from a copy of a running node, and was not compared yet.
+        split_at: The latest entry after which no majority of the voters had one state, or 0 if one has agreed since.
     """
 
     reason: str = ""
     differs: str = ""
     is_copy: bool = False
+    split_at: int = 0
 
 
 _FLAG_BITS: Final = stat.S_ISVTX | stat.S_IRWXO
