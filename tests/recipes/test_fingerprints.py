@@ -203,6 +203,7 @@ def test_an_edit_counts_only_if_the_command_names_the_code(number):
         ("tax as", "other as"),
         ("Base.direct", "Shop.direct"),
         ("    @guarded\n", ""),
+        ("class Mixin:", "@functools.total_ordering\nclass Mixin:\n    __lt__ = None"),
         ("!r:", "!s:"),
         ('b"a"', '"a"'),
         ("x[1:y]", "x[1::y]"),
@@ -283,10 +284,12 @@ def test_a_trivial_subclass_has_the_same_fingerprints():
 
 @pytest.mark.slow
 def test_a_script_with_another_hash_seed_and_environment_has_the_same_fingerprints():
-    report = "from raft_engine.recipes.definition.fingerprints import fingerprints_of\nprint(fingerprints_of(Shop))"
-    with imported(FILES | {"script.py": SHOP + report}) as (_, home):
+    report = "from raft_engine.recipes.definition.fingerprints import fingerprints_of; print(fingerprints_of(Shop))"
+    files = edited("def tax():", "if not FEE: from shop import Shop\ndef tax(shop: 'Shop' = None):")
+    expected = fingerprints(files)
+    with imported(files | {"shop.py": f"{SHOP}if __name__ == '__main__': {report}"}) as (_, home):
         environment = os.environ | {"PYTHONHASHSEED": "7", "SHOP_FEE": "5"}
-        assert subprocess.check_output([sys.executable, home / "script.py"], env=environment, text=True) == f"{GOLDEN}\n"
+        assert subprocess.check_output([sys.executable, home / "shop.py"], env=environment, text=True) == f"{expected}\n"
 
 
 def test_what_the_process_has_done_does_not_count():

@@ -57,7 +57,8 @@ class Application:
             origins[base][0].file if base in origins else getattr(sys.modules.get(base.__module__), "__file__", None)
             for base in owners
         ]
-        self.modules = Modules(loaded, {distribution_of(file) for file in files if file} - {*LIBRARIES})
+        homes = [source for source, *_ in origins.values()]
+        self.modules = Modules(loaded, homes, {distribution_of(file) for file in files if file} - {*LIBRARIES})
         self.local = cls.raft_local
         self.bases: dict[type, Node] = {}
         for base in cls.__mro__:
@@ -187,6 +188,9 @@ class Reach:
             own = [one for one in (cls.bindings.get(name, ()) if cls else ()) if type(one) in FUNCTIONS or not is_state]
             self._cover(user, f".{name}", own)
             self._passes_self |= any(map(_is_decorated, own))
+            if own and not self._is_strict:  # a decorator of the class may wrap its methods
+                self.links.add((None, "@", tuple(cls.decorator_list)))
+                self.pieces.update(cls.decorator_list)
             if any(type(one) in FUNCTIONS or getattr(one.parent, "value", one) not in (None, one) for one in own):
                 return  # this definition hides those of the later bases
 

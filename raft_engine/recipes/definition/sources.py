@@ -34,8 +34,8 @@ _CHANGING_METHODS: Final = ("add", "append", "extend", "insert", "register", "se
 LIBRARIES: Final = (f"{Path(ast.__file__).parent}{os.sep}", f"{Path(__file__).parents[2]}{os.sep}")
 """The directories of the standard library and of this library."""
 _INSTALLED: Final = re.compile(r"(?:site|dist)-packages[/\\](\w+)")
-_latest: Final[dict[str, tuple[object, Source]]] = {}
-"""The source of each file, with an object that is replaced when the file is imported again."""
+_latest: Final[dict[object, tuple[object, Source]]] = {}
+"""The source of each module by its file and name, with an object that is replaced when the file is imported again."""
 
 
 class Source:
@@ -72,10 +72,10 @@ class Source:
 def source_of(file: str, namespace: dict[str, Any]) -> Source:
     """Return the source of a loaded module, as it was when this function first saw that module."""
     spec = namespace.get("__spec__")
-    load = spec or namespace
-    if file not in _latest or _latest[file][0] is not load:
-        _latest[file] = load, Source(file, getattr(spec, "parent", ""), getattr(spec, "loader", None))
-    return _latest[file][1]
+    key, load = (file, namespace.get("__name__")), spec or namespace
+    if key not in _latest or _latest[key][0] is not load:
+        _latest[key] = load, Source(file, getattr(spec, "parent", ""), getattr(spec, "loader", None))
+    return _latest[key][1]
 
 
 def loaded_sources(home: str) -> dict[str, Source]:
@@ -177,8 +177,9 @@ class Modules:
         read_later: The names of the modules that were not among `loaded`, by their source.
     """
 
-    def __init__(self, loaded: dict[str, Source], own_distributions: set[str | None]) -> None:
+    def __init__(self, loaded: dict[str, Source], homes: list[Source], own_distributions: set[str | None]) -> None:
         self._loaded, self._distributions = loaded, {None, *own_distributions}
+        self._homes = {os.path.realpath(home.file): home for home in homes}  # a script's helper may import it by its name
         self.read_later: dict[Source, str] = {}
         self.named = functools.cache(self._named)
 
@@ -188,7 +189,8 @@ class Modules:
         if not source and (spec := _spec_of(name)) and str(spec.origin).endswith(".py"):
             source = Source(spec.origin, name if spec.submodule_search_locations else name.rpartition(".")[0], spec.loader)
             self.read_later[source] = name
-        return source.tree if source and distribution_of(source.file) in self._distributions else name
+        is_own = source and distribution_of(source.file) in self._distributions
+        return self._homes.get(os.path.realpath(source.file), source).tree if source and is_own else name
 
     def meanings(self, node: Node, seen: set[Node] | None = None) -> list[Node]:
         """Return the bindings, modules and dotted names of other code that a name such as `a` or `a.b.c` leads to."""
