@@ -29,5 +29,5 @@ fi
     tests/management/test_conformance.py tests/management/test_framing.py tests/management/test_kv_routes.py tests/management/test_large_replies.py \
     tests/recipes/test_connections.py tests/raftctl/credentials/test_cert.py tests/raftctl/config/test_config_editing.py \
     tests/raftctl/client/etcd/test_etcd_channel.py tests/raftctl/client/test_http.py tests/raftctl/runbook/builtin/test_rejoin.py tests/raftctl/client/test_tls.py \
-    tests/raftctl/actions/test_triggers.py tests/recipes/test_deploying.py tests/recipes/test_state_versions.py tests/recipes/test_tracking.py
+    tests/raftctl/actions/test_triggers.py tests/recipes/test_deploying.py tests/recipes/test_state_versions.py tests/recipes/test_undeclared.py
 "$home/bin/python" scripts/demo.py

@@ -39,7 +39,7 @@ from raft_engine.management.control import Application
 from raft_engine.recipes.calling.clock import RESET, TimeReset, not_ahead
 from raft_engine.recipes.calling.codec import WANTS_COLUMNS, WATCHED, Codec, ExactCall, Request, decode_any_call
 from raft_engine.recipes.calling.waiting import Watcher
-from raft_engine.recipes.definition.attributes import LOCAL_HINT, check_definition
+from raft_engine.recipes.definition.attributes import check_definition
 from raft_engine.recipes.definition.calls import (
     OTHER_VERSION,
     Call,
@@ -63,7 +63,7 @@ from raft_engine.recipes.definition.defaultdicts import defaultdicts_of, inserti
 from raft_engine.recipes.definition.fingerprints import check_repeatable
 from raft_engine.recipes.definition.reach import note_definition
 from raft_engine.recipes.definition.styles import styled
-from raft_engine.recipes.definition.tracking import Tracker
+from raft_engine.recipes.definition.undeclared import Undeclared
 from raft_engine.recipes.member import MemberClient, RemoteCalls
 from raft_engine.recipes.stored import old_snapshots, state_reading, state_writing
 from raft_engine.recipes.stored.leases import Lease, TimeNote
@@ -108,8 +108,6 @@ _INTERNAL_ENTRIES: Final[dict[str, type]] = {
     RESET.name: TimeReset,
 }
 """The entries of this package that call no command: the type of their arguments, by their name."""
-_SET_FOR_EACH_COMMAND: Final = ("index", "applying_thread")
-"""Attributes that the engine assigns for each command, and that are not state."""
 T = TypeVar("T")
 
 
@@ -132,6 +130,7 @@ class Client(Watcher, Protocol):
 class Replicated(ServedMachine):
     """The base class of a state machine whose attributes are its state.
 
+    Each attribute is annotated, which makes it state, or is a constant with `ClassVar`, or is named in `raft_local`.
     An annotated attribute begins with a copy of the class attribute, or else with the empty value
     of its type, or else with None. A subclass with its own `__init__` must call
     `super().__init__()` first.
@@ -152,7 +151,7 @@ class Replicated(ServedMachine):
 
     Raises:
         TypeError: An attribute or a command has a reserved name, or an attribute has a type that
-            cannot be stored.
+            cannot be stored. An attribute without a declaration raises this error when a node starts.
     """
 
     now_ms: int
@@ -171,8 +170,8 @@ class Replicated(ServedMachine):
     """A copy of those variables, for objects that another thread creates."""
     _raft_sets: Collection[str] = ()
     """The attributes that are annotated as sets."""
-    _raft_tracker: Tracker | None = None
-    """Observes which attributes the commands use, because even one without an annotation then becomes state."""
+    _raft_undeclared: Undeclared | None = None
+    """The guard against attributes without a declaration, once this object holds a node's state."""
     _raft_ran_before_programs = False
     """Whether this node has applied a command before the members' programs were recorded. If so, it asks for a
     snapshot once they are recorded.
@@ -225,11 +224,12 @@ class Replicated(ServedMachine):
             assigns_unsorted_set = name in self._raft_sets and type(value) is set
             if assigns_unsorted_set and self.raft_state.is_recorded and not self.raft_state.keeps_plain_calls:
                 value = SortedSet(value)  # it iterates in the same order on every node
-            # The tracker must see each assignment that may turn an attribute into state.
-            tracker = self._raft_tracker
-            may_become_state = tracker and name not in tracker.used and name not in _SET_FOR_EACH_COMMAND
-            if may_become_state:
-                tracker.note_assignment(name)
+            undeclared = self._raft_undeclared
+            if undeclared is None:
+                if "raft_state" in vars(self):
+                    self.raft_state.only_annotated.discard(name)
+            elif name not in undeclared.allowed and self.applying_thread != get_ident():  # a command is never refused
+                undeclared.check_assignment(name, value)
             super().__setattr__(name, value)
 
     # -- the application's side --------------------------------------------------------------------
@@ -402,7 +402,7 @@ class Replicated(ServedMachine):
         if "raft_state" not in vars(self):
             raise TypeError(f"{type(self).__name__}.__init__ must call super().__init__() first")
         check_repeatable(type(self))
-        self._raft_tracker = self.raft_state.tracker
+        self._raft_undeclared = self.raft_state.undeclared
         self._raft_in_context(lambda: None)  # the first call records `_raft_decimal`
 
     def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
@@ -418,9 +418,7 @@ class Replicated(ServedMachine):
 
     def _raft_why_log_is_safer(self) -> str:
         """Return why a snapshot of this node may lack effects that a replay of the log would restore, or an empty string."""
-        if self._raft_ran_other_code:
-            return "other code wrote the latest commands that it has applied"
-        return self.raft_state.tracker.doubt()
+        return "other code wrote the latest commands that it has applied" if self._raft_ran_other_code else ""
 
     def _raft_set_aside(self, members: Collection[int]) -> SetAside | None:
         return set_aside(self.raft_state, members)
@@ -470,8 +468,8 @@ class Replicated(ServedMachine):
         return BEFORE_LOG
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        if self._raft_tracker is None:
-            self._raft_tracker = self.raft_state.tracker
+        if self._raft_undeclared is None:
+            self._raft_undeclared = self.raft_state.undeclared
         try:
             return [self._raft_apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
         except UnknownCall as error:
@@ -555,11 +553,9 @@ class Replicated(ServedMachine):
         if keeps_sets_sorted:
             method.make_repeatable(typed)
 
-        # The tracker observes the application's commands. A built-in command needs it only to hide attributes.
-        is_tracked = bool(hidden_attributes) or not method.is_built_in
         self.applying_thread = get_ident()
         try:
-            with state.tracker.command(hidden_attributes) if is_tracked else contextlib.nullcontext():
+            with state.tracker.command(hidden_attributes):
                 result = self._raft_in_context(method.run, self, typed)
         except BaseException as error:
             failure = self._raft_failure_of_command(error, method, call.name, index)
@@ -635,13 +631,6 @@ class Replicated(ServedMachine):
         return state_writing.snapshot(self.raft_state)
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
-        # A restore to `BEFORE_LOG` resets the object, so that the next engine of this process can use it.
-        is_emptied = last_log_id == BEFORE_LOG
-        if is_emptied and (names := self.raft_state.tracker.irreversible()):
-            raise ConfigError(
-                f"{type(self).__name__}.{names[0]} can be neither stored nor reset, so a second engine in this process "
-                f"would apply commands to it twice; restart the process, and {LOCAL_HINT}"
-            )
         try:
             state_reading.restore(self.raft_state, chunks)
         except (RaftError, OSError, MemoryError):  # these errors do not mean that the snapshot is invalid

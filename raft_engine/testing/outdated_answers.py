@@ -43,10 +43,8 @@ def cause_of_outdated_answer(
 
 def _reset_until(is_right: Callable[[], bool], machine: Replicated, new: Replicated) -> str | None:
     """Give one local attribute after the other its value in `new`, and return the one after which `is_right` holds."""
-    tracker = machine.raft_state.tracker
     attributes = vars(machine)
-    local_names = [name for name in attributes if name in machine.raft_local or tracker.may_be_state(name)]
-    originals = {name: attributes[name] for name in local_names if name not in tracker.used}
+    originals = {name: value for name, value in attributes.items() if name in machine.raft_local}
     try:
         for name in originals:
             attributes.pop(name, None)  # a new object may lack it, as with `functools.cached_property`

@@ -141,6 +141,26 @@ def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_shops, tm
     assert len(sums) == shops.ask(3, "shop.counter('hits').value()")
 
 
+def test_private_state_and_constants_survive_the_upgrade_and_the_way_back(make_shops, tmp_path):
+    released, shops = source_of(RELEASED[LAST_RELEASE], tmp_path), make_shops("Numbered", 3)
+    for node in (1, 2, 3):
+        shops.start(node, released)
+    numbers = [shops.ask(1, "shop.number()")]
+    for source in (ROOT, released):
+        for node, writer in ((1, 2), (2, 3), (3, 1)):
+            assert node == 2 or shops.ask(node, SNAPSHOT)
+            shops.ask(writer, "(load := Load(shop, shop.number)).start()")
+            shops.running[node].kill()
+            shops.stop(node)
+            shops.start(node, source)
+            numbers += [shops.ask(node, "shop.number()"), *shops.ask(writer, "load.end()")]
+            for member in (1, 2, 3):
+                numbers.append(shops.ask(member, "shop.number()"))
+                assert shops.ask(member, "shop._raft_set_aside([1, 2, 3])") is None
+        shops.assert_equal_digests()
+    assert [(number,) * 4 for number in range(1, len(numbers) + 1)] == sorted(numbers)
+
+
 DEEP = "__import__('json').loads('[' * 600 + ']' * 600)"
 
 

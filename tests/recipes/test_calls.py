@@ -5,10 +5,6 @@ from __future__ import annotations
 import dataclasses
 import decimal
 import enum
-import functools
-import itertools
-import json
-import logging
 import random
 import sys
 import threading
@@ -34,7 +30,6 @@ from raft_engine.recipes.calling.codec import ExactCall, Request
 from raft_engine.recipes.values import exact
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, check_replicated, check_upgrade, in_memory
-from tests.messages import mentions
 from tests.recipes.nodes import Node
 
 BUILT = []
@@ -324,6 +319,7 @@ def positive(method):
 class Account(Shared):
     cents: int
     free: set[str]
+    _calls: list[int]
 
     def __init__(self):
         super().__init__()
@@ -413,26 +409,6 @@ def test_commands_and_queries_have_one_decimal_context_on_every_thread():
         till = pool.submit(in_memory, Till).result()
         amounts = [till.charge(), till.charge(), pool.submit(till.charge).result(), till.rounded()]
     assert [Decimal("2.67")] * 4 == amounts
-
-
-def with_attribute(value):
-    def init(self):
-        Replicated.__init__(self)
-        self._helper = value
-
-    return type("App", (Replicated,), {"__init__": init, "use": command(lambda self: self._helper and None)})
-
-
-@pytest.mark.parametrize("value", [itertools.count(1), defaultdict(itertools.count().__next__), [itertools.cycle("ab")]])
-def test_an_undeclared_attribute_whose_data_cannot_be_kept_is_refused(value):
-    with pytest.raises(TypeError, match=r"App\._helper: .* raft_local"):
-        check_replicated(with_attribute(value))
-
-
-@pytest.mark.parametrize("value", [logging.getLogger("app"), threading.Lock(), [json.dumps], functools.partial(print)])
-def test_an_undeclared_attribute_of_the_process_is_left_out_with_a_warning(value, caplog):
-    in_memory(with_attribute(value)).use()
-    assert mentions(caplog.text, "App._helper", "snapshots")
 
 
 def test_an_override_that_its_recipe_cannot_call_causes_a_warning():

@@ -36,7 +36,11 @@ class Order:
 
 
 class Shop(Replicated):
+    raft_local = ("node_name",)
     LIMIT: ClassVar[int] = 5
+    sold: list[str]
+    latest: str
+    _next_id: int
     waiting: dict[str, int]
     by_name: dict[str, Order]
     orders: list[Order]
@@ -98,7 +102,7 @@ def test_ordinary_classes_pass_the_check(cls):
     check_replicated(cls, runs=2, calls=60)
 
 
-def test_a_restart_keeps_order_identity_defaults_and_undeclared_attributes():
+def test_a_restart_keeps_order_identity_defaults_and_private_attributes():
     node = Node(Shop)
     assert [1, 2, 3] == [node.call("order", name=name) for name in ("pears", "melons", "apples")]
     node.call("pay_oldest")
@@ -111,7 +115,7 @@ def test_a_restart_keeps_order_identity_defaults_and_undeclared_attributes():
 
 def test_attributes_of_one_process_stay_out_of_snapshots():
     class Local(Shop):
-        raft_local = ("sold", "guard")
+        raft_local = ("sold", "guard", "node_name")
         guard: threading.Event
 
     node = Node(Local)

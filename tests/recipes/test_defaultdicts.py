@@ -19,10 +19,11 @@ class Shop(Replicated):
     made: dict[str, dict[str, int]] = defaultdict(lambda: defaultdict(int))  # noqa: RUF012
     listed: dict[str, list[defaultdict[str, int]]]
     shelves: dict[str, Shelf]
+    _vague: dict
 
     def __init__(self):
         super().__init__()
-        self.unannotated = {"a": defaultdict(int)}
+        self._vague = {"a": defaultdict(int)}
 
     @command
     def fill(self) -> None:
@@ -30,11 +31,11 @@ class Shop(Replicated):
         self.made["a"]["known"] += 1
         self.listed = {"empty": [], "a": [defaultdict(int, known=1)]}
         self.shelves["a"] = Shelf(defaultdict(int, known=1))
-        self.unannotated["a"]["known"] += 1
+        self._vague["a"]["known"] += 1
 
     @query
     def counts(self, key: str, fails: bool = False) -> list[int]:
-        places = [self.flat, self.made["a"], self.listed["a"][0], self.shelves["a"].counts, self.unannotated["a"]]
+        places = [self.flat, self.made["a"], self.listed["a"][0], self.shelves["a"].counts, self._vague["a"]]
         found = [place[key] for place in places]
         self.made[key][key]
         if fails:

@@ -19,6 +19,7 @@ from tests.recipes.versions import REFUND, TEMPLATE, as_of_0_9, version
 DECLARED = ("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")
 THROUGH_A_FUNCTION = (
     ("self._number = 100", "self._number, self.receipts = 100, []"),
+    DECLARED[0],
     ("#subclass", "def note(app): app.receipts.append(1)"),
     ("#effect", "note(self)"),
 )
@@ -49,9 +50,8 @@ def test_an_edit_is_safe_behind_a_new_attribute():
     check_upgrade(version().Served, version(switch, edit).Served, runs=1, calls=8)
 
 
-@new_attributes
-def test_a_node_refuses_an_entry_that_changes_an_attribute_which_it_lacks(edits):
-    old, new = version(), version(*edits)
+def test_a_node_refuses_an_entry_that_changes_an_attribute_which_it_lacks():
+    old, new = version(), version(*DECLARED)
     cluster = MemoryCluster({1: new.Served})
     book(cluster, old)
     snapshot = cluster.snapshot(1)
@@ -64,6 +64,7 @@ def test_a_node_refuses_an_entry_that_changes_an_attribute_which_it_lacks(edits)
 SHOP = """
 import sys
 from types import SimpleNamespace
+from typing import ClassVar
 from raft_engine import Replicated, command
 
 helpers = sys.modules[__name__]
@@ -81,7 +82,7 @@ class Old(Replicated):
 class New(Replicated):
     total: int
     notes: list[int]
-    _number = 0
+    _number: {number} = 0
 
     @command
     def place(self) -> None: {effect}
@@ -90,7 +91,9 @@ class New(Replicated):
 
 @pytest.fixture
 def shop(effect, tmp_path, monkeypatch):
-    (tmp_path / "deployed_shop.py").write_text(SHOP.format(effect=effect))
+    (tmp_path / "deployed_shop.py").write_text(
+        SHOP.format(effect=effect, number="int" if "number" in effect else "ClassVar")
+    )
     monkeypatch.syspath_prepend(tmp_path)
     module = importlib.import_module("deployed_shop")
     yield SimpleNamespace(Old=as_of_0_9(module.Old), New=as_of_0_9(module.New))

@@ -7,6 +7,7 @@ import itertools
 import random
 import re
 import uuid
+from typing import ClassVar
 
 import pytest
 
@@ -101,7 +102,7 @@ class AboutTheProcess(Flags):
     """Its queries differ between the nodes, and none of them is outdated."""
 
     raft_local = ("name", "applied_here", "hits", "upper", "dice")
-    ticks = itertools.count()
+    ticks: ClassVar = itertools.count()
 
     def __init__(self):
         super().__init__()

@@ -17,7 +17,6 @@ import pytest
 from raft_engine import Damaged, NotYetSupported, Rejected, prepare_deploy
 from raft_engine.recipes import replicated
 from raft_engine.recipes.definition.calls import UnknownCall
-from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.values.exact import CannotKeep
 from raft_engine.recipes.versions import replaying, set_aside
 from raft_engine.testing.memory_cluster import MemoryCluster
@@ -68,7 +67,11 @@ def ledger(name, chance, *, may_be_unstorable=False):
         value = layer.format(value)
     annotated = "#attribute", f"{name}: dict[str, typing.Any]\n    #attribute"
     assigned = "super().__init__()", f"super().__init__()\n        self.{name} = {{}}"
-    return [chance.choice([annotated, assigned]), ("#effect", f"self.{name}[booking.seat] = {value}\n        #effect")]
+    return [
+        annotated,
+        *chance.choice([[], [assigned]]),
+        ("#effect", f"self.{name}[booking.seat] = {value}\n        #effect"),
+    ]
 
 
 class Life:
@@ -304,7 +307,6 @@ def returns(owner, name, result):
 
 EMPTIED_CACHE = [*CACHE, ("self.revision += 1", "self.counted_revision = -1")]
 FAULTS = {
-    "a snapshot leaves data out": ([returns(Tracker, "_holds_data", False)], "lost a change to accounts", 1),
     "nothing names what is set aside": ([returns(set_aside, "set_aside", None)], "lost a change to (receipts|notes)", 0),
     "commands empty the cache": ([(sys.modules[__name__], "CACHE", EMPTIED_CACHE)], "the answers disagree", 0),
     "a rollback leaves the flags set": ([returns(Life, "clear_flags", None)], "all members give an old answer", 2),

@@ -135,7 +135,7 @@ def test_both_causes_are_reported_until_they_end():
 
 
 def test_a_cache_of_one_process_is_not_reported():
-    cached = version(("self._number = 100", "self._number, self.cache = 100, {}"))
+    cached = version(("self._number = 100", "self._number, self.cache = 100, {}"), ("#attribute", "raft_local = ('cache',)"))
     cluster = MemoryCluster({1: cached.Served, 2: version().Served})
     cluster.client(cached.Served).reserve("1A")
     assert [None, None] == [set_aside(node.raft_state, cluster.nodes) for node in cluster.nodes.values()]

@@ -135,13 +135,6 @@ def test_a_command_that_only_reads_a_new_attribute_sees_its_first_value_until_ev
     assert ["1A"] == [*cluster.nodes[1].notes]
 
 
-@pytest.mark.slow
-def test_an_attribute_that_gets_an_annotation_keeps_its_history():
-    undeclared = ("self._number = 100", "self._number, self.sold = 100, []"), ("#effect", "self.sold.append(booking.seat)")
-    old = version(*undeclared).Served
-    check_upgrade(old, version(*undeclared, ("#attribute", "sold: list[str]")).Served, runs=1, calls=8)
-
-
 def test_a_call_that_no_member_has_is_both_rejected_and_not_yet_supported():
     cluster = MemoryCluster({1: version().Served})
     with pytest.raises(NotYetSupported) as raised:

@@ -36,6 +36,7 @@ class App(Replicated):
     price: int = 1000
     charged: list[int]
     unused: list[str] = ["kept"]
+    _number: int
     #attribute
 
     def __init__(self):

@@ -54,6 +54,11 @@ LEFTOVERS = [
         "A member of 0.9.0 would accept an edited class under the name of the entry.",
     ),
     (
+        "raft_engine/recipes/stored/state_writing.py",
+        "is_private",
+        "0.9.0 does not restore a private attribute that is stored with an annotation, unless its commands name it.",
+    ),
+    (
         "raft_engine/management/routes/calls.py",
         "_Version",
         "A client of 0.9.0 sends this field with each call.",

@@ -6,9 +6,11 @@ from __future__ import annotations
 
 import collections.abc
 import copy
+import functools
 import inspect
 import warnings
-from types import FunctionType, UnionType
+from collections.abc import Collection
+from types import FunctionType, MemberDescriptorType, UnionType
 from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints, is_typeddict
 
 from raft_engine.recipes.definition.calls import Method
@@ -23,6 +25,9 @@ RESERVED: Final = frozenset(
 ENGINES_NUMBERS: Final = {"index": "the index of the current entry", "now_ms": "the time of the current command"}
 """The attributes that the engine sets before each command, and what each holds."""
 DECLARATIONS: Final = frozenset({"raft_local", "raft_retired", "raft_equivalent"})
+_OPTIONS: Final = frozenset({"backup_kind", "snapshot_in_thread"})
+"""The class attributes that the engine reads."""
+_RECORDS_OF_PYTHON: Final = frozenset({"_abc_impl", "_is_protocol", "_is_runtime_protocol"})
 LOCAL_HINT: Final = "if the attribute belongs to this process alone, name it in raft_local"
 
 
@@ -103,14 +108,16 @@ def _is_invalid_override(own: object, inherited: object) -> bool:
 
 
 def declared(cls: Any) -> dict[str, Any]:
-    """Return the annotations of the public attributes.
+    """Return the annotations of the attributes that are state.
 
     Raises:
         TypeError: The type of an attribute cannot be stored in a snapshot.
     """
     annotations = {}
     for name, annotation in get_type_hints(cls).items():
-        if name[0] == "_" or name in cls.raft_local or name in DECLARATIONS or _is_marked(annotation, ClassVar):
+        if name in cls.raft_local or name in DECLARATIONS or _is_marked(annotation, ClassVar):
+            continue
+        if is_private(name) and not may_be_state(cls, name):
             continue
         annotations[name] = _without_final(annotation)
         for mentioned in classes_in(annotations[name]):
@@ -120,6 +127,30 @@ def declared(cls: Any) -> dict[str, Any]:
                     f"store plain data or a dataclass, or {LOCAL_HINT}"
                 )
     return annotations
+
+
+def is_private(name: str) -> bool:
+    """Return whether a name has a leading underscore. Up to 0.9.0, the annotation of such a name had no effect."""
+    return name[0] == "_"
+
+
+def constants(cls: Any) -> list[str]:
+    """Return the names of the class attributes that are annotated with `ClassVar`."""
+    marked = [name for name, annotation in get_type_hints(cls).items() if _is_marked(annotation, ClassVar)]
+    return sorted(name for name in marked if may_be_state(cls, name) and hasattr(cls, name))
+
+
+def data_of_class(cls: type, declared: Collection[str]) -> set[str]:
+    """Return the names in a class and its bases that hold data as opposed to code, apart from the `declared` ones."""
+    members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).items()}
+    return {name for name in members.keys() - _OPTIONS - {*declared} if not _is_code(members[name])}
+
+
+def _is_code(member: object) -> bool:
+    if isinstance(member, functools.cached_property | MemberDescriptorType):  # these keep a value for each object
+        return False
+    is_type_alias = get_origin(member) is not None or type(member).__module__ == "typing"
+    return is_type_alias or isinstance(member, type) or inspect.isroutine(member) or hasattr(type(member), "__get__")
 
 
 def _is_marked(annotation: Any, qualifier: object) -> bool:
@@ -160,14 +191,19 @@ def first_value(cls: type, name: str, annotation: Any) -> Any:
     try:
         constructor = get_origin(annotation) or annotation  # `list` for `list[int]`
         return constructor()
-    except TypeError:  # the type needs arguments, or cannot be called
+    except (TypeError, ValueError):  # the type needs arguments, or cannot be called
         return None
+
+
+def is_engines(name: str) -> bool:
+    """Return whether a name belongs to the engine, or to Python."""
+    is_pythons = name.startswith("__") or name in _RECORDS_OF_PYTHON
+    return is_pythons or name in RESERVED or name == "index" or name.lstrip("_").startswith("raft_")
 
 
 def may_be_state(cls: Any, name: str) -> bool:
     """Return whether a name belongs neither to the engine, nor to the process, nor to a method or property."""
-    belongs_to_engine = name in RESERVED or name == "index" or name.lstrip("_").startswith("raft_")
-    if belongs_to_engine or name in cls.raft_local:
+    if is_engines(name) or name in cls.raft_local:
         return False
     is_descriptor = hasattr(getattr(cls, name, None), "__get__")
     return not is_descriptor

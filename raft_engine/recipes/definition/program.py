@@ -32,7 +32,7 @@ from typing import Any, Final, Literal, Union, get_args, get_origin, is_typeddic
 import msgspec
 
 from raft_engine.common.source_hash import hash_of_source
-from raft_engine.recipes.definition.attributes import may_be_state
+from raft_engine.recipes.definition.attributes import is_private, may_be_state
 from raft_engine.recipes.definition.calls import Command, Method
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.values.annotations import ANNOTATION_DEPTH, bare, classes_in, mentioned_by
@@ -100,20 +100,23 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     A program has three ids, which are hashes of ever smaller parts of it:
 
     - `id` covers all fields. `Programs` refers to a program by it.
-    - `interface_id` leaves out the fields from `held` on. It tells whether two members have the same commands and
-      attributes, and so whether their states can be compared.
-    - `declarations_id` also leaves out `changes`. It recognises a class under another version of Python.
+    - `interface_id` leaves out the fields from `held` on, except for the private part of `declared`. It tells whether
+      two members have the same commands and attributes, and so whether their states can be compared.
+    - `declarations_id` also leaves out `changes` and `declared`. It recognises a class under another version of Python.
+
+    Releases up to 0.9.0 guessed the state, and ignored annotations with a leading underscore. Apart from `declared`, the
+    fields describe a class as they did, so that a class is the same to them before and after an upgrade of the engine.
 
     Attributes:
-        attributes: The annotated attributes, and any others that commands use.
+        attributes: The annotated public attributes, and any other names that commands use, such as constants.
         changes: For each command of the application, the attributes that it may change.
         held: The attributes that a new object has besides `attributes`. They are listed because a
             command may use them through a helper function. None before version 5 of the state (state.py).
-        unstorable: The attributes of a new object that cannot be stored. Like `held`, they may differ
-            between the processes of one version.
+        unstorable: The attributes of a new object that cannot be stored. Only releases up to 0.9.0 list any.
         indirect: Pairs of a command and an attribute that it changes only in a helper function, to
             which it passes `self`. They cannot go into `changes`. That field is part of `interface_id`, so it
             must keep the value that logs and snapshots have stored, which leaves helper functions out.
+        declared: The attributes that are state, or None in the program of a release up to 0.9.0.
         fingerprints: A hash of the source of each command of the application, or "" without source. None in 0.9.0.
         equivalent: The class's `raft_equivalent` (versions/edits.py).
         retired: The class's `raft_retired` (versions/removing.py).
@@ -127,23 +130,28 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     held: list[str] | None = None
     unstorable: list[str] = []
     indirect: list[tuple[str, str]] = []
+    declared: dict[str, Type] | None = None
     fingerprints: dict[str, str] | None = None
     equivalent: dict[str, str] = {}
     retired: list[str] = []
 
     def without_edits(self) -> Program:
         """Return the program without the fields that 0.9.0 ignores."""
-        return msgspec.structs.replace(self, fingerprints=None, equivalent={}, retired=[])
+        return msgspec.structs.replace(self, declared=None, fingerprints=None, equivalent={}, retired=[])
 
     @functools.cached_property
     def interface_id(self) -> str:
         """The id of the part that depends only on the class."""
-        return msgspec.structs.replace(self.without_edits(), held=None, unstorable=[], indirect=[]).id
+        # The digests of 0.9.0 leave out private state, so only a class without any has the same id there.
+        private = {name: kind for name, kind in (self.declared or {}).items() if is_private(name)}
+        return msgspec.structs.replace(
+            self.without_edits(), held=None, unstorable=[], indirect=[], declared=private or None
+        ).id
 
     @functools.cached_property
     def declarations_id(self) -> str:
         """The id without `changes`. In the programs that 0.4.0 and 0.5.0 have stored, `changes` depends on the version of Python."""
-        return msgspec.structs.replace(self, changes={}).interface_id
+        return msgspec.structs.replace(self, changes={}, declared=None).interface_id
 
     @functools.cached_property
     def changed_attributes(self) -> set[str]:
@@ -152,7 +160,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
 
     @functools.cached_property
     def all_attributes(self) -> set[str]:
-        return {*self.attributes, *(self.held or ())}
+        return {*self.attributes, *(self.held or ()), *(self.declared or ())}
 
     def missing_in(self, other: Program) -> set[str]:
         """Return the attributes of this program that `other` is known to lack.
@@ -160,6 +168,8 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         For an attribute in `held`, that is not always known. Before version 5, `other` has no `held`, and so may
         have the attribute without listing it. And if `other` lists the attribute as unstorable, it does have it.
         """
+        if self.declared is not None and other.declared is not None:
+            return self.declared.keys() - other.declared.keys()
         compared = {*self.attributes}
         if other.held is not None:
             compared |= {*(self.held or ())}.difference(other.unstorable)
@@ -168,6 +178,17 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     def set_aside_for(self, other: Program) -> set[str]:
         """Return the attributes of this program that `other` lacks without having retired them."""
         return self.missing_in(other).difference(other.retired)
+
+    def hidden_for(self, other: Program, commands: Iterable[str]) -> set[str]:
+        """Return the attributes that these commands must not see while a member runs `other`.
+
+        If both programs have the same code for the commands, a change that no bytecode shows happens there too, in an
+        attribute that has yet to be annotated. Such a change must be kept.
+        """
+        own, others = self.fingerprints or {}, other.fingerprints or {}
+        has_same_code = all(own.get(name) and own[name] == others.get(name) for name in commands)
+        lacking = self.set_aside_for(other)
+        return lacking & self.changed_attributes if has_same_code else lacking
 
     @functools.cached_property
     def encoded(self) -> bytes:
@@ -249,10 +270,11 @@ def describe(
     owner: Any,
     commands: Iterable[Method[..., Any]],
     queries: Iterable[Method[..., Any]],
-    attributes: Mapping[str, Any],
+    declared: Mapping[str, Any],
     names: Names,
 ) -> Program:
     """Return the program of the class `owner`, which has these methods and annotated attributes."""
+    attributes = {name: annotation for name, annotation in declared.items() if not is_private(name)}
     commands = [*commands]
     queries = [*queries]
     annotations = _annotations_by_place(attributes, [*commands, *queries])
@@ -266,6 +288,7 @@ def describe(
         attributes=_attribute_types(attributes, undeclared, names),
         classes=_records_by_name(classes, places, names),
         changes={name: _changed_by(owner, name, attributes, undeclared) for name in own_commands},
+        declared={name: _type_of(annotation, names) for name, annotation in declared.items()},
     )
 
 
@@ -303,7 +326,7 @@ def _annotated_places_of(
 
 
 def _undeclared_attributes(owner: Any) -> set[str]:
-    """Return the attributes that may be state because the bytecode of a command assigns or reads them."""
+    """Return the attributes and constants that the bytecode of a command assigns or reads."""
     uses = used_by_commands(owner)
     return {name for name in uses.assigned | uses.loaded if may_be_state(owner, name)}
 

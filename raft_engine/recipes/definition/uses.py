@@ -70,6 +70,15 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
     return uses
 
 
+def assigned_by_methods(cls: type) -> set[str]:
+    """Return the attributes that the application's methods and queries assign. A new object shows what `__init__` does."""
+    uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set())
+    for name, (member, *_overridden) in application_members(cls).items():
+        if name != "__init__":
+            _note_uses([*_instructions(member)], "self", uses)
+    return uses.assigned
+
+
 def used_beside(cls: type, name: str) -> set[str]:
     """Return the attributes that are used by those commands, or their helpers, whose code mentions `name`."""
     uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set())
@@ -99,14 +108,11 @@ def _reachable_code(cls: type, only: str | None, *, deep: bool) -> Iterator[tupl
 
 
 def application_members(cls: type) -> dict[str, list[Any]]:
-    """Return all definitions of each name in the application's class and its bases.
-
-    In place of the hook that tracking.py installs, there is the class's own `__getattribute__`, or None.
-    """
+    """Return all definitions of each name in the application's class and its bases."""
     members: dict[str, list[Any]] = {}
     for base in cls.__mro__:
         if base not in (object, Generic) and not base.__module__.startswith("raft_engine."):
-            for name, member in (vars(base) | vars(base).get("_raft_replaced", {})).items():
+            for name, member in vars(base).items():
                 members.setdefault(name, []).append(member)
     return members
 

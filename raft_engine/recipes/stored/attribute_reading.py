@@ -156,28 +156,20 @@ class AttributeReader:
 def _belongs_to_class(state: State, attribute: Attribute, programs: Programs) -> bool:
     """Return whether an attribute belongs to this version of the class."""
     name = attribute.name
-    if name.startswith("-"):  # such as the sessions, which every version has
-        return True
-    has_first_value = name in state.tracker.first
-    if not has_first_value:
-        return _may_come_from_helper(state, attribute, programs)
-    is_declared_or_used_by_commands = name in state.tracker.used
-    if is_declared_or_used_by_commands:
-        return True
-    # This class has the attribute, but not as state so far. If the writer declares it, it is that version's state.
-    is_declared_by_writer = bool(attribute.described)
-    return not is_declared_by_writer
+    is_part_of_every_state = name.startswith("-")  # such as the sessions
+    return is_part_of_every_state or name in state.types or _is_inherited(state, attribute, programs)
 
 
-def _may_come_from_helper(state: State, attribute: Attribute, programs: Programs) -> bool:
-    """Return whether a helper function of this class's commands may have created an attribute that a new object lacks.
+def _is_inherited(state: State, attribute: Attribute, programs: Programs) -> bool:
+    """Return whether a release up to 0.9.0 has stored an undeclared attribute that this class's commands may still use.
 
-    Such an attribute has no annotation, is in no program, and holds nothing that is unbuilt.
+    No version has declared such an attribute. It either hides a constant, or is in no program because a helper made it.
     """
-    is_in_a_program = any(attribute.name in program.all_attributes for program in programs.by_id.values())
-    if attribute.described or is_in_a_program or attribute.unbuilt:
+    name, cls = attribute.name, type(state.machine)
+    if attribute.described or attribute.unbuilt or name in cls.raft_retired or not attributes.may_be_state(cls, name):
         return False
-    return state.tracker.may_be_state(attribute.name)
+    having = [program for program in programs.by_id.values() if name in program.all_attributes]
+    return not having or (hasattr(cls, name) and not any(name in (program.declared or ()) for program in having))
 
 
 # -- adapting a value to this class ----------------------------------------------------------------

@@ -29,10 +29,12 @@ of version 2 holds them sorted, while the others may not. So a state of 0.2.0 wa
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import filterfalse
 from typing import Any, Final
 
 import msgspec
 
+from raft_engine.recipes.definition.attributes import is_private
 from raft_engine.recipes.definition.program import Programs
 from raft_engine.recipes.definition.tracking import encoded
 from raft_engine.recipes.stored.attribute_reading import (
@@ -184,7 +186,7 @@ def become_exact(state: State) -> None:
     snapshot, apply the same changes here, so that all states are equal.
     """
     if state.version == SORTED:
-        for name in state.types:
+        for name in filterfalse(is_private, state.types):  # version 2 stored no others
             try:
                 value = converted(state, name, _as_stored({name: getattr(state.machine, name)})[name])
             except CONVERSION_ERRORS:

@@ -47,6 +47,7 @@ from raft_engine.recipes.definition.calls import Method
 from raft_engine.recipes.definition.fingerprints import fingerprints_of
 from raft_engine.recipes.definition.program import Program, Programs, code_of, describe
 from raft_engine.recipes.definition.tracking import Tracker
+from raft_engine.recipes.definition.undeclared import Undeclared
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored.leases import Leases
 from raft_engine.recipes.values.exact import Shape
@@ -66,7 +67,7 @@ EXACT: Final = 3
 RECORDED: Final = 4
 """The members announce their programs, and write exact calls."""
 TRACKED: Final = 5
-"""The members track the attributes that commands use, and announce their code."""
+"""The members announce their code, and the attributes that commands use through helper functions."""
 CALLS: Final = 2**63
 """The key in `versions` for the version of the calls. It is above every node id."""
 PLAIN_CALLS: Final = 3
@@ -110,11 +111,15 @@ class State:
         if shows_reports:
             self.types.pop("versions", None)
             machine.versions = self.versions
+        private = filter(attributes.is_private, self.types)
+        self.only_annotated = {name for name in private if not hasattr(machine, name)}
+        """The private attributes to which neither the class nor `__init__` gives a value. Under 0.9.0, a new object lacks them."""
         for name, annotation in self.types.items():
-            setattr(machine, name, attributes.first_value(type(machine), name, annotation))
+            if not (attributes.is_private(name) and name in vars(machine)):
+                setattr(machine, name, attributes.first_value(type(machine), name, annotation))
         self.taken_names = attributes.taken_from_recipes(type(machine))
         """The attributes of `Shared` that a subclass uses for its own data."""
-        self.sets = [name for name, annotation in self.types.items() if _may_be_set(annotation)]
+        self.sets = [name for name, annotation in self.types.items() if _is_sorted(name, annotation)]
         self.foreign: dict[str, tuple[str, Any]] = {}
         """Annotation and value of the attributes that only other versions of the class have."""
         self.equivalent: dict[str, str] = {**machine.raft_equivalent}
@@ -155,35 +160,26 @@ class State:
 
     @functools.cached_property
     def full_program(self) -> Program:
-        """The program of version 5, which is `interface` with its fingerprints and declarations, and three more fields.
+        """The program of version 5, which is `interface` with its fingerprints and declarations, and two more fields.
 
-        - `held`: the attributes that a new object has besides those of `interface`.
-        - `unstorable`: the attributes of a new object that cannot be stored.
+        - `held`: the attributes and constants that a new object has besides those of `interface`.
         - `indirect`: each command with each attribute that it changes only in a helper function.
         """
-        attributes_of_new_object = self.tracker.first.keys()
-        held = sorted(attributes_of_new_object - self.interface.attributes)
-        unstorable = sorted(self.tracker.unstorable)
+        cls: type = type(self.machine)
+        of_class = {name for name in dir(cls) if attributes.may_be_state(cls, name)}
+        held = sorted((of_class | self.tracker.used) - self.only_annotated - self.interface.attributes.keys())
         indirect = []
         for command, changed_directly in self.interface.changes.items():
-            changed = self._changed_with_helpers(command, held)
+            changed = used_by_commands(cls, command, deep=True).changed(self.types)
             indirect += [(command, name) for name in changed.difference(changed_directly)]
         return msgspec.structs.replace(
             self.interface,
             held=held,
-            unstorable=unstorable,
             indirect=sorted(indirect),
             fingerprints=fingerprints_of(type(self.machine)),
             equivalent=self.equivalent,
             retired=sorted(self.machine.raft_retired),
         )
-
-    def _changed_with_helpers(self, command: str, held: Collection[str]) -> set[str]:
-        """Return the attributes that a command changes, itself or in the functions to which it passes `self`."""
-        uses = used_by_commands(self.machine.__class__, command, deep=True)
-        among_declared = uses.changed(self.types)
-        among_held = uses.assigned.intersection(held)
-        return among_declared | among_held
 
     @property
     def program(self) -> Program:
@@ -202,7 +198,7 @@ class State:
 
     @functools.cached_property
     def tracker(self) -> Tracker:
-        """The first values and the uses of the attributes. Read this only after `__init__` has run.
+        """The first values of the attributes. Read this only after `__init__` has run.
 
         Raises:
             TypeError: A first value cannot be kept, or the class uses a name that `Replicated` sets itself.
@@ -212,6 +208,15 @@ class State:
                 raise TypeError(f"{self.owner}.{name}: Replicated sets this to {meaning}; choose another name")
         return Tracker(self.machine, self.types, self.names)
 
+    @functools.cached_property
+    def undeclared(self) -> Undeclared:
+        """The guard against attributes without a declaration. Read this only after `__init__` has run.
+
+        Raises:
+            TypeError: The object has such an attribute, or a first value that cannot be kept.
+        """
+        return Undeclared(self.machine, self.types, self.tracker.names)
+
     def after_command(self) -> None:
         """Make the attributes that are sets iterate in sorted order."""
         for name in self.sets:
@@ -220,13 +225,21 @@ class State:
                 setattr(self.machine, name, SortedSet(value))
 
     def values(self) -> dict[str, Any]:
-        """Return the attributes that a snapshot has."""
-        return {**self.declared(), **self.tracker.collect_undeclared(self.programs.attributes)}
+        """Return the attributes that a snapshot has.
+
+        Raises:
+            CannotKeep: Commands have changed something that is not declared as state.
+        """
+        self.undeclared.check_snapshot()
+        present = vars(self.machine)
+        return self.declared() | {name: present[name] for name in sorted(self.undeclared.inherited) if name in present}
 
     def declared(self) -> dict[str, Any]:
-        return {name: getattr(self.machine, name) for name in sorted(self.types) if hasattr(self.machine, name)}
+        in_stored_order = sorted(self.types, key=lambda name: (attributes.is_private(name), name))
+        return {name: getattr(self.machine, name) for name in in_stored_order if hasattr(self.machine, name)}
 
 
-def _may_be_set(annotation: Any) -> bool:
+def _is_sorted(name: str, annotation: Any) -> bool:
+    """Return whether an attribute is kept as a sorted set. A private set never was, and old entries must keep their effect."""
     options = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
-    return any((get_origin(option) or option) is set for option in options)
+    return not attributes.is_private(name) and any((get_origin(option) or option) is set for option in options)

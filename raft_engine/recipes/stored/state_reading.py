@@ -15,6 +15,7 @@ import msgspec
 from raft_engine.api.exactly_once import SessionTable
 from raft_engine.errors import NewerFormat
 from raft_engine.recipes.definition.program import Programs
+from raft_engine.recipes.definition.tracking import ABSENT
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored import old_snapshots
 from raft_engine.recipes.stored.attribute_reading import Decoded, read_values
@@ -25,6 +26,7 @@ from raft_engine.recipes.stored.state_writing import LEASES, PROGRAMS, SESSIONS,
 _LEFT_OUT_HINT: Final = (
     "snapshots before 0.5.0 left it out; if it had changed, set it again (docs/upgrade.md#older-releases)"
 )
+_INHERITED_HINT: Final = "annotate it without ClassVar, or name it in raft_retired to drop the data"
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -38,7 +40,9 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
         sessions.replace(values[SESSIONS])
     versions = msgspec.convert(dict(values[VERSIONS]), dict[int, int])
     stored_attributes = {name: value for name, value in values.items() if not name.startswith("-")}
-    restored_attributes = state.tracker.with_missing_reset(stored_attributes)
+    first_values = {name: state.tracker.first_value(name) for name in state.types if name not in stored_attributes}
+    undeclared = state.undeclared
+    dropped = dict.fromkeys([*undeclared.made_later(), *undeclared.inherited], ABSENT)
 
     # All data is decoded, so the state can be replaced now.
     state.programs = values.get(PROGRAMS, Programs())
@@ -47,18 +51,21 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
     state.leases.replace(leases)
     state.versions.clear()
     state.versions.update(versions)
-    state.tracker.assign(restored_attributes)
+    undeclared.inherited = stored_attributes.keys() - state.types.keys()
+    state.tracker.assign(dropped | stored_attributes | first_values)
+    for name in sorted(undeclared.inherited):
+        logger.warning("%s.%s has stored data, but is not declared as state; %s", state.owner, name, _INHERITED_HINT)
     if EXACT <= state.version < TRACKED:
-        _warn_of_left_out_attributes(state)
+        _warn_of_left_out_attributes(state, first_values)
     if state.is_exact:
         state.after_command()
 
 
-def _warn_of_left_out_attributes(state: State) -> None:
-    """Warn of each undeclared attribute that only a helper function assigns. The snapshots of 0.3.0 and 0.4.0 lack those."""
-    assigned = used_by_commands(state.machine.__class__, deep=True).assigned
-    not_restored = assigned - state.tracker.used  # each restored attribute counts as used
-    for name in sorted(filter(state.tracker.may_be_state, not_restored)):
+def _warn_of_left_out_attributes(state: State, not_restored: Iterable[str]) -> None:
+    """Warn of each attribute that only a helper function assigns. Without an annotation, 0.3.0 and 0.4.0 did not store it."""
+    cls: type = type(state.machine)
+    only_in_helpers = used_by_commands(cls, deep=True).assigned - used_by_commands(cls).assigned
+    for name in sorted(only_in_helpers.intersection(not_restored)):
         logger.warning("%s.%s begins again with its first value: %s", state.owner, name, _LEFT_OUT_HINT)
 
 

@@ -8,6 +8,7 @@ the state. old_snapshots.py specifies the encodings 1 to 3.
 A snapshot is the bytes `c1 05`, followed by frames. A frame is a 4-byte big-endian length and a msgpack
 array of tokens (values/exact.py), which keep all types and the order of dicts. The frames hold `-versions`, `-sessions`,
 `-programs`, `-leases` and then the attributes. Each of these is written as its name, its annotation as text, and its value.
+The annotation of a name with a leading underscore is written as an empty text.
 Classes of the engine have names that begin with `raft.`.
 
 `-programs` and `-leases` are msgpack. A lease is identified by the index of the entry that created or renewed it.
@@ -22,7 +23,7 @@ A snapshot of version 4 begins with `c1 04`, and lacks the fields with a star.
     a program  held*        The attributes of a new object that the program does not otherwise list
                unstorable*  The attributes of a new object that cannot be stored
                indirect*    Pairs of a command and an attribute that it changes only in a helper function
-               fingerprints*, equivalent*, retired*    Since 0.10 (`Program`); 0.9.0 keeps them only in `encoded`
+               declared*, fingerprints*, equivalent*, retired*    Since 0.10 (`Program`); 0.9.0 keeps them only in `encoded`
     -leases    noted        The index of the latest entry `-time`, which records the ages of the leases
                ages         The age of each lease in milliseconds
                waiters      For each lock, the lease of each waiter, by `process/ttl_ms`
@@ -140,7 +141,7 @@ def _engine_values(state: State, sessions: bytes, programs: Programs) -> dict[st
 def write_values(state: State, writer: Writer, values: dict[str, Any]) -> None:
     """Write the name, the annotation and the value of each item."""
     for name, value in values.items():
-        if name in state.types:
+        if name in state.types and not attributes.is_private(name):  # 0.9.0 would take a private one for another version's
             annotation = attributes.describe(state.types[name])
         else:
             annotation, _value = state.foreign.get(name, ("", None))

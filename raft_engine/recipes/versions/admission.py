@@ -110,7 +110,7 @@ def _among_other_programs(state: State, call: ExactCall, members: Collection[int
     """
     own = state.program
     programs = state.programs.in_force(members)
-    set_aside = sorted({name for program in programs.values() for name in own.set_aside_for(program)})
+    set_aside = sorted({name for program in programs.values() for name in own.hidden_for(program, [call.name])})
     call = msgspec.structs.replace(call, without=set_aside)
     if others := [node for node, program in programs.items() if not runs_alike(call, own, program, state.programs)]:
         raise NotYetSupported(

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raft_engine.recipes.definition.tracking import encoded
-from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored.attribute_reading import read_values
 from raft_engine.recipes.stored.state import CALLS, CLUSTER, RECORDED, TRACKED, State
 from raft_engine.recipes.stored.state_writing import write_values
@@ -63,7 +62,7 @@ class Deployment(Announcement, frozen=True):
 
 def unsettled_values(state: State) -> bytes:
     """Return the content of `Announcement.first_values` for this node."""
-    names = _unsettled_attributes(state)
+    names = sorted(state.types.keys() - state.programs.attributes)
     values = _unchanged_values(state, names)
     if len(values) > FIRST_VALUES_BYTES_MAX:
         logger.warning(
@@ -77,19 +76,6 @@ def unsettled_values(state: State) -> bytes:
 def _first_values_in(announcement: Announcement) -> _FirstValues:
     names, values = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
     return _FirstValues(names, values)
-
-
-def _unsettled_attributes(state: State) -> list[str]:
-    """Return the replicated attributes whose first values are not settled yet.
-
-    An attribute is replicated if it is annotated, or if a command assigns it and a new object has it.
-    """
-    assigned_by_commands = used_by_commands(state.machine.__class__).assigned
-    in_new_object = state.tracker.first.keys()
-    annotated = set(state.types)
-    replicated = annotated | (assigned_by_commands & in_new_object)
-    settled = set(state.programs.attributes)
-    return sorted(replicated - settled)
 
 
 def _unchanged_values(state: State, names: list[str]) -> bytes:

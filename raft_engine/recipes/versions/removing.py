@@ -67,6 +67,13 @@ def why_data_is_lost(state: State, members: Collection[int], filled: Collection[
     """
     if not state.programs.of_members:
         return ""
+    recorded = state.programs.by_id.values()
+    if undone := state.tracker.undone.difference(*(program.all_attributes for program in recorded)):
+        return (
+            f"entries of an earlier release change the attribute {min(undone)} in a helper function, and this version of "
+            f"{state.owner} would lose those changes; start this node with its previous version, and take snapshots; "
+            "if that version has the attribute without an annotation, annotate it before you upgrade raft_engine"
+        )
     removed = removed_attributes(state, members)
     stored = {name: value for name, (_annotation, value) in state.foreign.items() if name in removed}
     if stored and not _adds_initial_data(state, members):
@@ -122,7 +129,9 @@ def check_prepared(state: State, members: Collection[int], version: Program, loc
     if older and (change := change_that_needs_fingerprints(version, running.values())):
         raise Rejected(f"{subject} {change}, which node {older[0]} of an earlier release would not notice; {UPGRADE_FIRST}")
 
-    if dropped := [name for name in sorted(version.attributes) if state.foreign.get(name, ("",))[0] == DROPPED]:
+    if dropped := [
+        name for name in sorted(version.declared or version.attributes) if state.foreign.get(name, ("",))[0] == DROPPED
+    ]:
         raise Rejected(f"{subject} has the attribute {dropped[0]}, whose data was retired; give the attribute a new name")
 
     removed = set.intersection(*(program.set_aside_for(version) for program in (state.program, *running.values())))

@@ -133,7 +133,9 @@ class Replay:
         if lacking_here and call.name in writer.changes:
             self._check_lacking(call, index, writer, lacking_here)
 
-        only_this_node_has = own_program.set_aside_for(writer)
+        only_this_node_has = own_program.hidden_for(writer, [call.name])
+        if writer.declared is None:  # the program lists no attribute that only a helper makes, so the writer may have had it
+            state.tracker.watched = only_this_node_has.difference(own_program.changes.get(call.name, ()))
         set_aside_by_writer = own_program.all_attributes.intersection(call.without)
         return only_this_node_has.union(set_aside_by_writer)
 
@@ -145,7 +147,7 @@ class Replay:
         """
         machine = self._state.machine
         for name in self._local:
-            was_annotated = writer.attributes.get(name) is not None
+            was_annotated = (writer.declared or writer.attributes).get(name) is not None
             if was_annotated and not hasattr(machine, name):
                 uses = used_by_commands(machine.__class__, call.name, deep=True)
                 read_but_never_assigned = uses.loaded - uses.assigned
@@ -176,9 +178,9 @@ class Replay:
         is_changed_in_helper = (command, attribute) in writer.indirect
         if is_changed_directly or is_changed_in_helper:
             return True
-        # Both lists come from the bytecode, and can miss a change. `held` has the attributes that no command seems
-        # to use. If one of them is replicated anyway, some command does use it, and it may be this command.
-        seems_unused = attribute in (writer.held or ())
+        # Both lists come from the bytecode, and can miss a change. In 0.9.0, `held` has the attributes that no
+        # command seems to use. If one of them is replicated anyway, some command does use it, and it may be this command.
+        seems_unused = writer.declared is None and attribute in (writer.held or ())
         is_replicated = attribute in self._state.foreign  # the values that this node stores for other versions
         return seems_unused and is_replicated
 

@@ -20,7 +20,7 @@ def hidden_from_queries(state: State, members: Collection[int]) -> Collection[st
         return ()
     # A single node announces its version before its first command, so its recorded program does not count.
     in_force = state.programs.in_force(members if len(members) > 1 else ())
-    return {name for program in in_force.values() for name in state.program.set_aside_for(program)}
+    return {name for program in in_force.values() for name in state.program.hidden_for(program, state.program.changes)}
 
 
 def set_aside(state: State, members: Collection[int]) -> SetAside | None:

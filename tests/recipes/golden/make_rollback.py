@@ -22,6 +22,8 @@ def count(shop):
 
 
 class Earlier(Shared):
+    _number: int
+
     def __init__(self):
         super().__init__()
         self._number = 0

@@ -54,6 +54,37 @@ class Shop(Shared):
         return item
 
 
+def count_order(shop):
+    shop._in_class += 1
+    shop._in_init.append(shop._in_class)
+    shop._only_annotated = getattr(shop, "_only_annotated", 0) + 1
+
+
+class Numbered(Shop):
+    """It has each kind of declaration that 0.9.0 ignores."""
+
+    raft_local = ("guard",)
+    STEP: ClassVar[int] = 1
+    PRICES: ClassVar[dict[str, int]] = {"pears": 2}
+    UNUSED: ClassVar[object] = threading.Lock()
+    _direct: int = 0
+    _in_class: int = 0
+    _in_init: list[int]
+    _only_annotated: int
+    _unchanged: int = 7
+
+    def __init__(self):
+        super().__init__()
+        self._in_init = []
+        self.guard = threading.Lock()
+
+    @command
+    def number(self) -> tuple[int, int, int, int]:
+        self._direct += self.STEP * self.PRICES["pears"] // 2
+        count_order(self)
+        return self._direct, self._in_class, len(self._in_init), vars(self)["_only_annotated"]
+
+
 class Unreadable(Replicated):
     """0.2.0 writes its snapshots, and cannot read them."""
 
@@ -87,15 +118,15 @@ class Fatal(Shared):
 
 
 class Load(threading.Thread):
-    """Adds to a counter until `end`, which returns each sum."""
+    """Adds to a counter, or makes another call, until `end`, which returns each result."""
 
-    def __init__(self, shop):
+    def __init__(self, shop, call=None):
         super().__init__()
-        self.shop, self.ending, self.sums = shop, threading.Event(), []
+        self.call, self.ending, self.sums = call or shop.counter("hits").add, threading.Event(), []
 
     def run(self):
         while not self.ending.wait(0.02):
-            self.sums.append(self.shop.counter("hits").add())
+            self.sums.append(self.call())
 
     def end(self):
         self.ending.set()
