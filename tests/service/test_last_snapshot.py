@@ -18,6 +18,7 @@ from raft_engine.service import last_snapshot
 from raft_engine.storage.log_reading import newest_snapshot
 from tests.loopback import free_members
 from tests.polling import DEADLINE_S, until
+from tests.recipes.versions import as_of_0_9
 from tests.service.lottery import Lottery, edited
 from tests.service.services import REPLAYING, Counter, node_of
 
@@ -128,8 +129,8 @@ async def test_a_snapshot_that_fails_leaves_the_log_to_the_next_start(started, m
 
 
 @pytest.mark.parametrize("has_written", [False, True])
-async def test_code_that_has_only_replayed_the_commands_of_other_code_saves_nothing(started, has_written):
-    services = await started(1, machine=Lottery, config=REPLAYING)
+async def test_other_code_that_has_only_replayed_commands_without_fingerprints_saves_nothing(started, has_written):
+    services = await started(1, machine=as_of_0_9(Lottery), config=REPLAYING)
     await (await services.leader()).state_machine.draw()
     await services.stop()
     await services.start(1, state_machine=edited)
