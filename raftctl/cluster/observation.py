@@ -202,6 +202,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         balancers: The endpoints that have led to more than one node.
         went_back_from: A revision of etcd that was seen before, and whose data the answering members lack.
             The value is 0 if there is no such revision.
+        refuses_compaction: Whether etcd has the alarm `corrupt`, even if it is the leftover of a removed member.
         broken_links: The links between members that fail, as (source, target), or None if they were not probed.
     """
 
@@ -209,6 +210,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     is_etcd: bool = False
     balancers: tuple[str, ...] = ()
     went_back_from: int = 0
+    refuses_compaction: bool = False
     broken_links: frozenset[tuple[int, int]] | None = None
 
     @functools.cached_property

@@ -11,7 +11,7 @@ from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.advice import Advice, Command, Placeholder, see
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.rebuild import alarm_names, data_agrees
-from raftctl.checks.etcd.space import defragment_rules, files_over_quota, refuses_compaction
+from raftctl.checks.etcd.space import defragment_rules, files_over_quota
 from raftctl.checks.findings import Finding, finding, warning
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
@@ -179,7 +179,7 @@ def _has_free_quota(observed: Observation) -> Finding:
     wanted = f"every file fits its quota, with less than {QUOTA_SHARE_MAX:.0%} in use, unless corrupt is raised"
     # `corrupt` blocks the compaction that would free space, so the rule passes while it is raised.
     # If a database is still full afterwards, the check of writes fails.
-    blocks_compaction = refuses_compaction(observed)
+    blocks_compaction = observed.refuses_compaction
     if nearly_full := _nearly_full_members(observed):
         return finding("space-free", blocks_compaction, listed(nearly_full), wanted, hint=_to_use_less(observed))
     if too_large := files_over_quota(observed):

@@ -17,7 +17,6 @@ from raftctl.checks.doctor_tls_rules import expiring
 from raftctl.checks.etcd.certificates import to_renew
 from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
-from raftctl.checks.etcd.space import refuses_compaction
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_former_endpoint, no_leader
 from raftctl.cluster.etcd_versions import Fault, has_fault, version_of
 from raftctl.cluster.etcd_vitals import PeerUrl
@@ -94,7 +93,7 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     Args:
         is_full: Whether etcd has raised the alarm `nospace`.
     """
-    if refuses_compaction(facts.now):
+    if facts.now.refuses_compaction:
         return Advice("fix the other alarm first, because etcd compacts nothing while it suspects corruption")
     automatic_defragmentation = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
     if facts.etcd.is_compacted:

@@ -6,7 +6,6 @@ from typing import Final
 
 from raftctl.checks.findings import Finding, finding, warning
 from raftctl.checks.trigger_rules import has_leader
-from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.observation import Observation
 from raftctl.text import human_bytes, listed
 
@@ -26,12 +25,6 @@ def defragment_rules(observed: Observation) -> list[Finding]:
         answers,
         finding("all-caught-up", not slow, f"lagging members: {listed(slow)}", f"at most {CAUGHT_UP_LAG} entries behind"),
     ]
-
-
-def refuses_compaction(observed: Observation) -> bool:
-    """Return whether `corrupt` is raised, even for a removed member. The detail of such a leftover begins with its name."""
-    leftovers = [alarm for status in observed.statuses for alarm in status.alarms if alarm.code == LEFTOVER_ALARM]
-    return observed.has_alarm("corrupt") or any(alarm.detail.startswith("corrupt") for alarm in leftovers)
 
 
 def files_over_quota(observed: Observation) -> dict[int, str]:

@@ -416,7 +416,8 @@ class Channels:
             return CtlError(_CODE_OF_DENIAL[status], f"{url}: {message}", hint=_LOGIN)
         if is_change and not is_from_etcd and status in {"UNKNOWN", "INTERNAL", "DATA_LOSS"}:
             return _no_reply(f"{url} failed: {message}", is_change=True)
-        return CtlError("refused", f"{url}: {message}")
+        is_too_large = status == "RESOURCE_EXHAUSTED" and not is_from_etcd
+        return CtlError("refused", f"{url}: {message}", measured={"is_too_large": True} if is_too_large else {})
 
     def _connection_error(self, url: str, message: str) -> CtlError:
         has_tls = url.startswith("https:")

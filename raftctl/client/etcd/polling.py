@@ -213,7 +213,8 @@ class Poller:
         view = _view(in_cluster, shown_members, number_of_id)
         rows = self._rows(answers, shown_members, view, reply_by_id=reply_by_id, split_off=split_off)
         went_back_from = self._update_identity(shown_members, [reply.status for reply in in_cluster])
-        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
+        is_corrupt = any(name == "CORRUPT" for reply in in_cluster for _member, name in reply.status.alarms)
+        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from, refuses_compaction=is_corrupt)
 
     def _remember_members(
         self,

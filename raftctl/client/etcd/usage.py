@@ -120,7 +120,7 @@ def _page(ask: Callable[[bytes], bytes], start: bytes, limit: int) -> bytes:
     try:
         return ask(range_request(start, end=_NO_END, limit=limit, serializable=True))
     except CtlError as error:
-        if limit == 1 or "larger than max" not in error.message:
+        if limit == 1 or not error.measured.get("is_too_large"):
             raise
         return _page(ask, start, 1)
 

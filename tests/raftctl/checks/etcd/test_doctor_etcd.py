@@ -14,8 +14,6 @@ from raftctl.actions.etcd.space import Threshold
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.checks.recovery_advice import to_restore_quorum
-from raftctl.client.etcd.alarms import alarms_of
-from raftctl.client.etcd.messages import Header, Status
 from raftctl.client.etcd.metrics import metrics_of
 from raftctl.client.etcd.protobuf import blobs, decode, encode, number
 from raftctl.client.etcd.usage import usage_of
@@ -24,6 +22,7 @@ from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, PeerUrl, Vita
 from raftctl.cluster.models import Address, Alarm, EtcdStatus, Membership, NodeStatus
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
 from raftctl.errors import CtlError
+from tests.raftctl.etcd_replies import Replies, observe
 
 
 def healthy(**changes):
@@ -47,10 +46,9 @@ def test_the_remedy_of_a_full_database_of_etcd_names_the_latest_revision():
 
 @pytest.mark.parametrize(("name", "advises_compaction"), [("NOSPACE", True), ("CORRUPT", False)])
 def test_only_a_leftover_of_corruption_prevents_a_compaction(name, advises_compaction):
-    alarms = tuple(alarms_of(Status(header=Header(member=1), alarms=((9, name),)), {1: 1}, {1}, include_absent=True))
-    etcd = EtcdStatus(name="m1", revision=7, size_bytes=95, quota_bytes=100)
-    fixes = {one.rule: str(one.fix) for one in diagnoses(healthy(etcd=etcd, alarms=alarms))}
-    assert ("raftctl compact" in fixes["space"]) is advises_compaction
+    alarms = f"memberID:9 alarm:{name} memberID:11 alarm:NOSPACE"
+    fixes = [str(one.fix) for one in diagnoses(observe(Replies({"m1": 90, "m2": 90}, alarms), "m1"))]
+    assert ("raftctl compact" in str(fixes)) is advises_compaction
 
 
 def automatic(found):
@@ -204,7 +202,7 @@ def test_large_values_after_small_ones_are_counted(value_bytes, is_default):
         reply = answer(request)
         if reply.count(b"b/") * value_bytes > REPLY_BYTES_MAX:
             too_large.append(request)
-            raise CtlError("refused", "Received message larger than max")
+            raise CtlError("refused", "too large", measured={"is_too_large": True})
         return reply
 
     assert {one.prefix: one.keys for one in usage_of(ask, 3600)} == {"a/": 1000, "b/": 100}
