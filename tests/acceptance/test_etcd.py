@@ -353,3 +353,12 @@ def test_doctor_frees_a_full_database_that_needs_no_compaction(tmp_path: Path):
         exceed_the_quota(cluster)
         assert cluster.fix() == ["raftctl defragment", "raftctl alarm clear"]
         assert cluster.fill(1)
+
+
+@pytest.mark.full
+def test_doctor_counts_values_of_which_few_fit_a_reply(tmp_path: Path):
+    with EtcdCluster(tmp_path, count=1, options=("--max-request-bytes", str(10 << 20))) as cluster:
+        cluster.form()
+        for number in range(8):
+            assert cluster.ask(1, "KV/Put", {1: f"large/{number}", 2: bytes(9 << 20)}, wait_s=60)
+        assert "large/" in cluster.raftctl("doctor", "-o", "wide", "--timeout", "2m").stdout
