@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import subprocess
 import sys
 
@@ -159,6 +160,30 @@ def test_private_state_and_constants_survive_the_upgrade_and_the_way_back(make_s
                 assert shops.ask(member, "shop._raft_set_aside([1, 2, 3])") is None
         shops.assert_equal_digests()
     assert [(number,) * 4 for number in range(1, len(numbers) + 1)] == sorted(numbers)
+
+
+def test_an_edit_is_not_prepared_through_either_release_while_a_member_has_the_last_one(make_shops, tmp_path):
+    released, shops = source_of(RELEASED[LAST_RELEASE], tmp_path), make_shops("Shop", 3)
+    for node, source in ((1, released), (2, ROOT), (3, ROOT)):
+        shops.start(node, source)
+    for node in (1, 2, 3):
+        shops.ask(node, "shop.order('pears', '1.50')")
+    (tmp_path / "shop.py").write_text(PROGRAM.read_text().replace("self.waiting[item] = ", "self.waiting[item * 2] = "))
+
+    def prepare(node):
+        url = f"http://127.0.0.1:{shops.ports[2 * node - 1]}"
+        line = f"from shop import Shop; import raft_engine.sync as s, raft_engine as r; r.prepare_deploy(s.connect(Shop, {url!r}), Shop)"
+        environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+        return subprocess.run(
+            [sys.executable, "-c", line], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+        )
+
+    for node in (1, 2):
+        assert re.search(r"prepare_deploy of raft_engine 0\.10|node 1 of an earlier release", prepare(node).stderr)
+    shops.stop(1)
+    shops.start(1, ROOT)
+    shops.ask(1, "shop.order('figs', '2')")
+    assert 0 == prepare(2).returncode
 
 
 DEEP = "__import__('json').loads('[' * 600 + ']' * 600)"

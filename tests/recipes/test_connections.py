@@ -1,4 +1,4 @@
-"""The connections of a client: raft_engine/recipes/client/connections.py and awaited_connections.py."""
+"""The connections of a client: raft_engine/common/net/pool.py and awaited_pool.py."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from starlette.routing import Mount, Router
 from raft_engine import ConfigError, connect, sync
 from raft_engine.api.call_style import AWAITED, BLOCKING
 from raft_engine.common.net import lookups
+from raft_engine.common.net.pool import NoResponseError, NotSentError, Response, is_readable
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.errors import ForwardToLeader, TransportError
 from raft_engine.recipes import Shared
-from raft_engine.recipes.client.connections import NoResponseError, NotSentError, Response, is_readable
 from raft_engine.recipes.client.endpoints import Access, Endpoints, pool_class
 from tests.certificates import DAY, Authority
 from tests.names import dropping

@@ -16,11 +16,11 @@ import pytest
 
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
 from raft_engine.api.call_style import AWAITED
+from raft_engine.common.net.awaited_pool import AwaitedPool
+from raft_engine.common.net.pool import NoResponseError, Response
 from raft_engine.errors import TransportError
 from raft_engine.recipes import LockBusy, NotYetSupported, Shared, command, query, while_leading
 from raft_engine.recipes.client import batches
-from raft_engine.recipes.client.awaited_connections import AwaitedPool
-from raft_engine.recipes.client.connections import NoResponseError, Response
 from raft_engine.recipes.client.endpoints import CALLS_MAX, Endpoints
 from raft_engine.recipes.definition.calls import NoSuchCall
 from raft_engine.types.reply import CALL_BYTES_MAX

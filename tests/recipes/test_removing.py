@@ -97,6 +97,11 @@ def test_a_call_from_before_the_retirement_is_not_applied_as_if_the_flag_had_bee
         cluster.restarted(NO_FLAG.cls, None)
 
 
+def test_an_attribute_cannot_be_both_kept_and_retired():
+    with pytest.raises(TypeError, match="sizes is named in raft_retired"):
+        HEAP.then(retired=("sizes",)).cls()
+
+
 def test_only_a_version_that_has_run_may_lack_an_attribute_without_retiring_it():
     cluster, app = running(Bank())
     deploy(cluster, HEAP)

@@ -11,10 +11,10 @@ import pytest
 
 from raft_engine import Replicated, connect, query
 from raft_engine.api import session
+from raft_engine.common.net.awaited_pool import AwaitedPool
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.recipes.calling import slow_queries
 from raft_engine.recipes.client import endpoints, remote
-from raft_engine.recipes.client.awaited_connections import AwaitedPool
 from tests.polling import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow

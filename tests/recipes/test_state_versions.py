@@ -9,7 +9,7 @@ from decimal import Decimal
 import msgspec
 import pytest
 
-from raft_engine import Refused, Replicated, SnapshotDeferred
+from raft_engine import ConfigError, Refused, Replicated, SnapshotDeferred
 from raft_engine.api.exactly_once import OPEN, write_data
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.stored.state import CALLS, PLAIN_CALLS, TRACKED
@@ -18,7 +18,7 @@ from raft_engine.recipes.versions import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from tests.core.builder import at, entry
 from tests.polling import until
-from tests.recipes.golden import make_rollback, stored, theatre
+from tests.recipes.golden import make_retirement, make_rollback, stored, theatre
 from tests.recipes.golden.make_shops import made, path_of
 from tests.recipes.golden.plain_calls import EVENING, Diary, diary
 from tests.recipes.golden.shop import Fatal, Order, Shop, Unreadable
@@ -167,10 +167,18 @@ def test_the_golden_log_and_state_of_version_4_give_the_same_state():
     assert 4000 <= restored.raft_state.leases.age_ms(restored.locks["job"].changed)
 
 
-def test_version_5_is_written_unchanged():
-    cluster = make_rollback.made()
-    assert make_rollback.LOG.read_bytes() == msgspec.msgpack.encode([entry.data for entry in cluster.log])
-    assert make_rollback.STATE.read_bytes() == b"".join(cluster.snapshot(1)[1])
+def test_programs_with_fingerprints_are_written_unchanged():
+    cluster = make_retirement.made()
+    assert make_retirement.LOG.read_bytes() == msgspec.msgpack.encode([entry.data for entry in cluster.log])
+    assert make_retirement.STATE.read_bytes() == b"".join(cluster.snapshot(1)[1])
+
+
+def test_the_golden_retirement_opens_only_without_the_attribute():
+    earlier = stored.replayed(make_retirement.Earlier, "programs-2/retirement")
+    later = stored.restored(make_retirement.Later, "programs-2/retirement")
+    assert (6, [1, 2, 3], 6) == (earlier._total, earlier.sizes, later._total)
+    with pytest.raises(ConfigError, match="sizes"):
+        stored.restored(make_retirement.Earlier, "programs-2/retirement")
 
 
 def test_the_golden_log_and_state_of_version_5_give_the_same_state():

@@ -28,6 +28,7 @@ from raft_engine.api.session import AskedToPause
 from raft_engine.common.net.endpoint_urls import endpoint_urls
 from raft_engine.common.net.hosts import host_named
 from raft_engine.common.net.lookups import begin_first_lookup
+from raft_engine.common.net.pool import BlockingPool, NoResponseError, NotSentError, Response
 from raft_engine.common.net.problem_type import is_verdict_of_node
 from raft_engine.common.net.retry_after import retry_after_s
 from raft_engine.common.system.file_stamp import stamp_of
@@ -45,14 +46,13 @@ from raft_engine.errors import (
     TransportError,
 )
 from raft_engine.recipes.client.batches import Batches, SenderInterruptedError
-from raft_engine.recipes.client.connections import BlockingPool, NoResponseError, NotSentError, Response
 from raft_engine.recipes.client.leader_search import LeaderSearch
 from raft_engine.recipes.definition.calls import NoSuchCall, NotYetSupported
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 
 if TYPE_CHECKING:
-    from raft_engine.recipes.client.awaited_connections import AwaitedPool
+    from raft_engine.common.net.awaited_pool import AwaitedPool
 
 CALLS_MAX: Final = 16
 """The most calls that one event loop sends at a time."""
@@ -181,7 +181,7 @@ def pool_class(style: Style) -> type[BlockingPool | AwaitedPool]:
     """Return the class of a style's connections, and import its library."""
     if style is BLOCKING:
         return BlockingPool
-    from raft_engine.recipes.client.awaited_connections import AwaitedPool
+    from raft_engine.common.net.awaited_pool import AwaitedPool
 
     return AwaitedPool
 

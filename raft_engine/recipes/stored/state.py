@@ -117,6 +117,8 @@ class State:
         for name, annotation in self.types.items():
             if not (attributes.is_private(name) and name in vars(machine)):
                 setattr(machine, name, attributes.first_value(type(machine), name, annotation))
+        if kept := self.types.keys() & {*machine.raft_retired}:
+            raise TypeError(f"{self.owner}.{min(kept)} is named in raft_retired; delete its annotation and its uses")
         self.taken_names = attributes.taken_from_recipes(type(machine))
         """The attributes of `Shared` that a subclass uses for its own data."""
         self.sets = [name for name, annotation in self.types.items() if _is_sorted(name, annotation)]

@@ -46,7 +46,7 @@ def edited_commands(one: Program, other: Program) -> list[str]:
 
 def equivalence(command: str, earlier: Program, later: Program) -> str:
     """Return the value in `raft_equivalent` by which `later` declares that its command has the effect of `earlier`'s."""
-    sealed = fingerprint(later, command), sorted(earlier.attributes), sorted(later.attributes), later.retired
+    sealed = fingerprint(later, command), sorted(earlier.declared or ()), sorted(later.declared or ()), later.retired
     return f"{fingerprint(earlier, command)}-{hashlib.sha256(msgspec.msgpack.encode(sealed)).hexdigest()[:6]}"
 
 
@@ -59,6 +59,6 @@ def runs_alike(call: ExactCall, writer: Program, reader: Program, programs: Prog
         return False
     # The declaration assumes that an attribute which `reader` lacks is set aside, or else has begun its retirement.
     # Before that, a flag may have had another value.
-    lacking = writer.missing_in(reader).intersection(writer.attributes)
+    lacking = writer.missing_in(reader)
     retired = lacking.intersection(reader.retired)
     return retired <= programs.retired and lacking.intersection(call.without) == lacking - retired

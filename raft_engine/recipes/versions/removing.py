@@ -129,10 +129,9 @@ def check_prepared(state: State, members: Collection[int], version: Program, loc
     if older and (change := change_that_needs_fingerprints(version, running.values())):
         raise Rejected(f"{subject} {change}, which node {older[0]} of an earlier release would not notice; {UPGRADE_FIRST}")
 
-    if dropped := [
-        name for name in sorted(version.declared or version.attributes) if state.foreign.get(name, ("",))[0] == DROPPED
-    ]:
-        raise Rejected(f"{subject} has the attribute {dropped[0]}, whose data was retired; give the attribute a new name")
+    dropped = {name for name, (annotation, _value) in state.foreign.items() if annotation == DROPPED}
+    if revived := dropped & version.all_attributes:
+        raise Rejected(f"{subject} has the attribute {min(revived)}, whose data was retired; give the attribute a new name")
 
     removed = set.intersection(*(program.set_aside_for(version) for program in (state.program, *running.values())))
     lost = sorted(filter(state.tracker.is_hidden_by_setting_aside, removed.difference(local)))

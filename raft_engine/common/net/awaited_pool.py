@@ -22,10 +22,10 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 
+from raft_engine.common.net import pool
 from raft_engine.common.net.hosts import host_named
 from raft_engine.common.net.lookups import awaited_addresses_of, why_unresolved
-from raft_engine.recipes.client import connections
-from raft_engine.recipes.client.connections import (
+from raft_engine.common.net.pool import (
     KEEP_ALIVE_S,
     KEPT_HEADERS,
     SEND_BYTES,
@@ -219,7 +219,7 @@ class _Connector(aiohttp.TCPConnector):
             if transport is not None and generation == self.generation:
                 kept_socket = transport.get_extra_info("socket")
                 is_open = kept_socket is not None and kept_socket.fileno() >= 0
-                if is_open and not connections.is_readable(kept_socket.fileno()):
+                if is_open and not pool.is_readable(kept_socket.fileno()):
                     return connection
             connection.close()
 
