@@ -9,7 +9,7 @@ force (admission.py), and a node stops before an entry that the other version ha
 
 **Equivalence.** For an edit that keeps the effect, the later class declares the earlier fingerprint in `raft_equivalent`.
 Such an edit often rests on a flag that is still off, or on one that is on and retired. So the fingerprint is followed by
-a *seal*, a hash of the later fingerprint and of both versions' attributes. A line that is left in the class thus says
+a hash of the later fingerprint and of both versions' attributes. A line that is left in the class thus says
 nothing about any other pair of versions.
 
 A program of 0.9.0 has no fingerprints, nor has a command without source text. Both count as unchanged.
