@@ -84,7 +84,7 @@ CLASSES = {
 
 @pytest.mark.parametrize("released", CLASSES)
 def test_a_class_keeps_its_released_id(released):
-    assert released == CLASSES[released]()().raft_state.full_program.id
+    assert released == CLASSES[released]()().raft_state.full_program.without_edits().id
 
 
 SOURCE = TEMPLATE.replace("(#base)", "") + "class Plain: ..."

@@ -8,8 +8,7 @@ A command is never refused halfway, so each case is caught at another moment:
     a command makes it in a way that no bytecode shows         each snapshot, so that the log keeps the data
     it is a constant, but its value has changed                each snapshot
 
-An *inherited* attribute is an undeclared one that a release before 0.10.0 has stored. It stays in the object and in
-its snapshots.
+An undeclared attribute that a release before 0.10.0 has stored stays in the object and in its snapshots.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class Undeclared:
 
     Attributes:
         allowed: The names that need no further check when they are assigned.
-        inherited: The inherited attributes.
+        inherited: The undeclared attributes that an earlier release has stored.
     """
 
     def __init__(self, machine: Any, declared: Collection[str], names: Names) -> None:
