@@ -15,6 +15,7 @@ import pytest
 
 from raft_engine import Awaited, Replicated, command
 from raft_engine.recipes import Shared
+from raft_engine.recipes.client.remote import _without_state
 from raft_engine.recipes.definition.fingerprints import fingerprints_of
 from tests.recipes.applications import imported
 
@@ -375,3 +376,15 @@ def test_a_class_without_source_has_empty_fingerprints():
         "sell_twice": 0,
         "close": 12,
     }
+
+
+class Till(Replicated):
+    total: int
+
+    @command
+    def add(self):
+        self.total += 1
+
+
+def test_the_class_of_a_client_has_the_same_fingerprints():
+    assert fingerprints_of(_without_state(Till, Till())) == fingerprints_of(Till) != {"add": ""}

@@ -184,7 +184,9 @@ class Reach:
         self._meet_annotated(annotations)
         is_state = annotations and "ClassVar" not in ast.unparse(annotations[0])
         for base, cls in [*application.bases.items()][start:]:
-            self.lacks_source |= cls is None and name in vars(base) and not name.startswith("__")
+            # `connect` makes a subclass in which a property of this library hides each attribute of the state.
+            is_of_client = getattr(getattr(vars(base).get(name), "fget", None), "__module__", "").startswith("raft_engine.")
+            self.lacks_source |= cls is None and name in vars(base) and not (name.startswith("__") or is_of_client)
             own = [one for one in (cls.bindings.get(name, ()) if cls else ()) if type(one) in FUNCTIONS or not is_state]
             self._cover(user, f".{name}", own)
             self._passes_self |= any(map(_is_decorated, own))
