@@ -152,7 +152,10 @@ def drawn_class(chance):
         Replicated.__init__(self)
         self._calls = 0
 
-    members = {"__annotations__": {name: chance.choice(annotations) for name in names}, "__module__": __name__}
+    members = {
+        "__annotations__": {name: chance.choice(annotations) for name in names} | {"_calls": int},
+        "__module__": __name__,
+    }
     return type("Drawn", (Replicated,), {**members, "change": command(change), "__init__": init}), names
 
 
