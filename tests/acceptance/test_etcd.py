@@ -286,7 +286,7 @@ def test_users(tmp_path: Path):
         cluster.done("context", "add", "other", "--engine", "etcd", **shell)
         assert "equal" in cluster.done("verify", "digest", **shell)
         wrong = cluster.raftctl("verify", "digest", RAFTCTL_PASSWORD="secret-1x")
-        assert (wrong.returncode, "--password-file" in wrong.stderr) == (12, True)
+        assert (wrong.returncode, "check the user and the password" in wrong.stderr) == (12, True)
         assert "secret-1" not in wrong.stdout + wrong.stderr
         for words in (["verify", "digest"], ["defragment", "--yes"]):
             refused = cluster.raftctl("--user", "eve", *words, RAFTCTL_PASSWORD="secret-2")

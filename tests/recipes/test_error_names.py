@@ -10,7 +10,6 @@ from raft_engine import LockBusy, LockLost, NotYetSupported, Shared
 from raft_engine.recipes.calling.waiting import OverdueError
 from raft_engine.recipes.definition.calls import NoSuchCall, UnknownCall, origin_of
 from raft_engine.recipes.values.exact import CannotKeep
-from raft_engine.recipes.versions.replaying import MissingAttribute
 
 
 @pytest.mark.parametrize(
@@ -20,7 +19,6 @@ from raft_engine.recipes.versions.replaying import MissingAttribute
         ("calls", NotYetSupported),
         ("calls", NoSuchCall),
         ("calls", UnknownCall),
-        ("replaying", MissingAttribute),
         ("waiting", OverdueError),
         ("locks", LockLost),
         ("locks", LockBusy),

@@ -12,7 +12,7 @@ TERMS_MAX = 50
 ITALICS = re.compile(r"\*(?<![^\s(]\*)([a-z][a-z'-]*(?:\s+(?:# )?[a-z][a-z'-]*){0,3})\*(?![\w*])", re.IGNORECASE)
 HOMONYMS = """
 admit before candidate confirmed copy current endpoint fact foreign frame home id limit moved name new node note number
-outdated part pass piece present probe record replace report return run sample step successor switch tag token
+outdated part pass piece present probe record replace report run sample step successor switch tag token
 typed
 """
 """Common words that several packages set in italics, with unrelated meanings. Qualify a new term instead of adding it."""

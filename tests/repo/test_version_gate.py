@@ -17,6 +17,7 @@ READERS = {
     "raftctl/runbook/apply/runbook.py": "finds a node that does not run what is installed",
     "raftctl/runbook/apply/replaced.py": "names the versions that a run replaces",
     "raftctl/runbook/apply/planning.py": "names the version that a step installs",
+    "raftctl/runbook/builtin/rolling_restart.py": "shows the version with which a node has returned",
 }
 OTHER_VERSIONS = re.compile(r"\b(access|address|began|token|tls)$")
 """The owners of an attribute `version` that is no node's."""

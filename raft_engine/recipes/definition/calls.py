@@ -38,7 +38,6 @@ _STORED_ORIGINS: Final = {
     "raft_engine.recipes.definition.calls:NotYetSupported": "raft_engine.recipes.calls:NotYetSupported",
     "raft_engine.recipes.definition.calls:UnknownCall": "raft_engine.recipes.calls:UnknownCall",
     "raft_engine.recipes.values.exact:CannotKeep": "raft_engine.recipes.exact:CannotKeep",
-    "raft_engine.recipes.versions.replaying:MissingAttribute": "raft_engine.recipes.replaying:MissingAttribute",
 }
 """The names under which sessions store and replies send these errors, by the present name of each class."""
 _PRESENT_ORIGINS: Final = {stored: present for present, stored in _STORED_ORIGINS.items()}
