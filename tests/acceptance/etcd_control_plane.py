@@ -112,17 +112,24 @@ class ControlPlane(EtcdCluster):
         return [one[0] for one in found]
 
     def follow(
-        self, line: str, *, code: int = 0, types: bool = True, until: str | None = None, confirms: bool = True
+        self,
+        line: str,
+        *,
+        code: int = 0,
+        types: bool = True,
+        until: str | None = None,
+        confirms: bool = True,
+        off: tuple[int, ...] = (),
     ) -> str:
         """Run a command of raftctl, and type the commands that it prints; return all of its output.
 
         Args:
-            types: if false, only the checks are typed, and Ctrl-C is pressed when the first member is to be started.
+            types: if false, Ctrl-C is pressed when the first member is to be started.
             until: Ctrl-C is pressed at the line that begins so, and nothing more is typed.
             confirms: if false, the line gets no options that confirm it.
+            off: the machines whose commands are not typed.
         """
         words = [sys.executable, "-m", *shlex.split(line), *(YES if confirms else ())]
-        types_checks = not types
         printed, until = "", until if types else "to continue after Ctrl-C"
         with subprocess.Popen(
             words, env=self._environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
@@ -130,9 +137,7 @@ class ControlPlane(EtcdCluster):
             try:
                 for text in run.stdout:
                     printed += text
-                    if text.startswith("  $ ") and (
-                        types or (types_checks and until and re.search(r"\$ scp | check > ", text))
-                    ):
+                    if text.startswith("  $ ") and types and not any(f"root@127.0.0.{one}" in text for one in off):
                         subprocess.run(text[4:], shell=True, env=self._environment, check=True, timeout=60)
                     elif until and text.startswith(until):
                         types, until = False, None

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.acceptance.cluster import wait_until
 from tests.acceptance.etcd_cluster import CURRENT, YES, EtcdCluster, environment, needs_etcdutl
 from tests.acceptance.etcd_control_plane import ControlPlane
 from tests.acceptance.releases import RELEASED, source_of
@@ -27,6 +28,17 @@ def refused_by(cluster: EtcdCluster, *words: str) -> list[str]:
     result = cluster.raftctl("-o", "json", *words, *YES)
     assert result.returncode == 5, result.stderr
     return json.loads(result.stderr)["rule_ids"]
+
+
+def test_a_machine_that_is_off_delays_only_its_own_member(tmp_path: Path):
+    with ControlPlane(tmp_path) as plane:
+        plane.form()
+        plane.etcdctl("put", "key-1", "x")
+        plane.destroy(2)
+        plane.destroy(3)
+        printed = plane.follow(*plane.advice("backup restore"), code=9, off=(2,), until="to continue after Ctrl-C")
+        wait_until(lambda: keys(plane) == ["key-1"], "the other members serve the restored data")
+        plane.follow(re.search(r"raftctl runs resume \S+", printed)[0])
 
 
 def test_a_lost_quorum_is_restored_from_one_node_with_the_commands_that_are_printed(tmp_path: Path):

@@ -40,7 +40,7 @@ def run_script(command: list, environment: dict, stdin: str = "") -> subprocess.
     """Run a shipped script, and repeat it with raftctl's answer if it asks for one."""
     run = partial(subprocess.run, command, env=environment, capture_output=True, text=True, check=False)
     done = run(input=stdin)
-    answer = answer_to(done.stdout, 1)
+    answer = answer_to(done.stdout, "node 1")
     return done if answer is None else run(input=answer.decode() + stdin)
 
 

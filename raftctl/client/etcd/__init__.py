@@ -1,1 +1,1 @@
-"""`ClusterClient` for etcd 3.4 and later, over gRPC. Needs the extra `raftctl[etcd]`."""
+"""`ClusterClient` for etcd 3.4 and later, over gRPC."""

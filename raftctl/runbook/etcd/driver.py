@@ -31,8 +31,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
-import msgspec
-
 from raftctl.advice import Advice
 from raftctl.client.etcd.messages import Location, Member, Status
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
@@ -44,9 +42,8 @@ from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
 from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember
 from raftctl.runbook.etcd.machine import CONNECT_S, DRIVERS_WORK, DrivenState, Machine
-from raftctl.runbook.etcd.machine_report import WITHOUT_A_MACHINE, MachineReport, Needs
+from raftctl.runbook.etcd.machine_report import MachineReport, Needs
 from raftctl.runbook.etcd.patience import while_progressing
-from raftctl.runbook.etcd.static_pod import USUAL_DIRECTORIES, StaticPod, directories_of
 from raftctl.runbook.framework import AWAITS_OPERATOR, Run
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.steps.catch_up import Limit
@@ -142,34 +139,16 @@ class MemberDriver:
         Raises:
             CtlError: `needs_operator` if no report arrives in time; `refused` as for `check_report`.
         """
-        pod = self.machine.pod
-        if pod is None or not self.machine.has_typed_commands or self._report is not None:
+        run, machine = self._run, self.machine
+        if not machine.has_typed_commands or self._report is not None:
             return
-        examined = pod.reported or USUAL_DIRECTORIES
-        if self._ask_for_check(pod) != examined and not self._needs.keeps_data:
-            self._ask_for_check(pod)  # the first report is about the space and the rights of other directories
-        self.check_report()
-
-    def learn_directories(self) -> None:
-        """Call `try_typed`, unless the run knows the directories that typed commands need. An undo waits for nobody."""
-        if self.machine.pod is not None and self.machine.pod.reported is None and not self._run.progress.undoing:
-            self.try_typed()
-
-    def _ask_for_check(self, pod: StaticPod) -> tuple[str, str | None]:
-        """Have a person run `check`. Return the directories in the manifest, and record them for all later commands."""
-        run, node = self._run, self.machine.node
-        path = runs_path() / f"{run.run_id}.{node}.check"
+        path = runs_path() / f"{run.run_id}.{machine.node}.check"
         path.unlink(missing_ok=True)
-        run.output.say(printable(f"please check {self.machine} with these commands, which change nothing"))
+        run.output.say(printable(f"please check {machine} with these commands, which change nothing"))
         self._print_command("check", {}, f" > {for_shell(str(path))}")
-        self._report = MachineReport(self._wait_for_check_output(path), node)
+        self._report = MachineReport(self._wait_for_check_output(path), machine.node)
         path.unlink()
-        assert self._report.manifest is not None
-        directories = directories_of(self._report.manifest)
-        self._state.pods[node] = msgspec.structs.replace(pod, reported=directories)
-        self.machine = msgspec.structs.replace(self.machine, pod=self._state.pods[node])
-        run.save()
-        return directories
+        self.check_report()
 
     def _wait_for_check_output(self, path: Path) -> str:
         """Return the output of a typed `check`, once the file has the manifest's line and ends with a whole line."""
@@ -179,8 +158,7 @@ class MemberDriver:
                 output = path.read_text("utf-8", "replace")
                 if re.search("^raftctl: manifest=", output, re.MULTILINE) and output.endswith("\n"):
                     return output
-        hint = Advice(TYPE_THEM, WITHOUT_A_MACHINE if self._needs.is_restore else None)
-        raise CtlError(AWAITS_OPERATOR, f"node {self.machine.node} is not checked yet", hint=hint)
+        raise CtlError(AWAITS_OPERATOR, f"node {self.machine.node} is not checked yet", hint=TYPE_THEM)
 
     def _keep_report(self, output: str) -> None:
         """Remember the report in the output of `check` or `stop`, if the output has one."""
@@ -208,7 +186,6 @@ class MemberDriver:
                 data, so that a start is not safe. The other drivers need no watch, because they identify the
                 member before they act.
         """
-        self.learn_directories()
         run = self._run
         machine = self.machine
         run.guard()
@@ -434,7 +411,6 @@ class MemberDriver:
         Raises:
             CtlError: `command_failed` if a command fails; `refused` if a rule of the step does not hold.
         """
-        self.learn_directories()
         only_starts = verbs == "start"
         if not only_starts:
             self._run.guard()

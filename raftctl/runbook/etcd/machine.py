@@ -235,7 +235,7 @@ class Machine(msgspec.Struct, frozen=True):
 
         if self.driver == "ssh":
             show(printable(f"{self.host}# {verb} {self.location.name}"))
-        return run_answering(run_with, stdin, self.node)
+        return run_answering(run_with, stdin, f"node {self.node}")
 
     def changed_files(self, report: MachineReport | CtlError | None) -> list[str]:
         """Return the files that a rebuild edits on the machine, as far as its driver tells."""

@@ -29,7 +29,6 @@ from raftctl.errors import CtlError
 from raftctl.runbook.drivers.command import REPORT_LINE
 from raftctl.text import human_bytes, printable
 
-WITHOUT_A_MACHINE: Final = "to restore without a machine that is off, name the other members with --member NAME"
 LOG_BYTES: Final = 64_000_000
 """The size of one file of etcd's log. etcd preallocates each file, and a running member keeps a second file ready."""
 
@@ -71,7 +70,7 @@ class Needs(msgspec.Struct, frozen=True):
         repair = "repair that machine, or correct its driver in the context"
         if not self.is_restore:
             return Advice(repair)
-        return Advice(repair, WITHOUT_A_MACHINE)
+        return Advice(repair, "to restore without a machine that is off, name the other members with --member NAME")
 
 
 class MachineReport:

@@ -304,8 +304,6 @@ class EtcdRestore(Runbook):
 
         for node in by_hand:
             self._driver(run, node).try_typed()
-        for node in self._nodes:
-            self._driver(run, node).learn_directories()
         self._stop_driven(run, driven_and_down)
         self._stop_by_hand(run, by_hand)
         self._stop_driven(run, driven_and_running)

@@ -31,10 +31,10 @@ from raftctl.config.manifest import Manifest
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.runbook.drivers.command import ExitStatusError
 
-_QUESTION: Final = re.compile(r"^raftctl: read-(config|manifest)=([A-Za-z0-9+/=]*) ?([^\r\n]*)", re.MULTILINE)
+QUESTION: Final = re.compile(r"^raftctl: read-(config|manifest)=([A-Za-z0-9+/=]*) ?([^\r\n]*)", re.MULTILINE)
 
 
-def run_answering(run: Callable[[Path | None], str], stdin: Path | None, node: int) -> str:
+def run_answering(run: Callable[[Path | None], str], stdin: Path | None, machine: str) -> str:
     """Return the output of `run`, which runs a command with an input. Repeat the command if it asks for a file to be read.
 
     Raises:
@@ -43,11 +43,11 @@ def run_answering(run: Callable[[Path | None], str], stdin: Path | None, node: i
     try:
         return run(stdin)
     except ExitStatusError as error:
-        answer = answer_to(error.output, node)
+        answer = answer_to(error.output, machine)
         if answer is None:
             raise
     with (
-        os_errors_as("command_failed", f"the input for node {node} cannot be written"),
+        os_errors_as("command_failed", f"the input for {machine} cannot be written"),
         tempfile.NamedTemporaryFile(dir=stdin and stdin.parent) as file,
     ):
         file.write(answer)
@@ -58,27 +58,27 @@ def run_answering(run: Callable[[Path | None], str], stdin: Path | None, node: i
         try:
             return run(Path(file.name))
         except ExitStatusError as error:
-            if _QUESTION.search(error.output):
+            if QUESTION.search(error.output):
                 error.add_hint(
                     "the script has not received raftctl's answer: pass standard input on to it, without `ssh -n`"
                 )
             raise
 
 
-def answer_to(output: str, node: int) -> bytes | None:
+def answer_to(output: str, machine: str) -> bytes | None:
     """Return the answer to the question in a script's output, or None if there is no question."""
-    question = _QUESTION.search(output)
+    question = QUESTION.search(output)
     if question is None:
         return None
     kind, in_base64, initial_cluster = question.groups()
     try:
         data = base64.b64decode(in_base64)
     except ValueError as error:
-        raise CtlError("command_failed", f"the {kind} of node {node} arrived incomplete") from error
+        raise CtlError("command_failed", f"the {kind} of {machine} arrived incomplete") from error
     if kind == "manifest":
-        options, joining = _directories(Manifest(data, f"the manifest of node {node}")), None
+        options, joining = _directories(Manifest(data, f"the manifest of {machine}")), None
     else:
-        config = EtcdConfigFile(data, f"the --config-file of node {node}")
+        config = EtcdConfigFile(data, f"the --config-file of {machine}")
         options, joining = config.options, _joining(config, initial_cluster)
     lines = "".join(
         f"{name}={value if value.isprintable() else '?'}\n"

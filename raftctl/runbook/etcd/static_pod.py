@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -30,21 +31,15 @@ from raftctl.text import command_line
 
 KUBEADM_SCRIPT: Final = Path(__file__).with_name("scripts") / "kubeadm.sh"
 DATA_SCRIPT: Final = KUBEADM_SCRIPT.with_name("etcd-data.sh")
-USUAL_DIRECTORIES: Final = ("/var/lib/etcd", None)
-"""The directories that kubeadm chooses. The first `check` of another machine examines these."""
 
 
 class StaticPod(msgspec.Struct, frozen=True):
-    """The pod of one member. `data_dir` is None if the member runs on another machine, which `host` names.
-
-    `reported` has the data directory and the log directory of such a member, once its machine has sent the manifest.
-    """
+    """The pod of one member. `data_dir` is None if the member runs on another machine, which `host` names."""
 
     manifest: str
     host: str
     data_dir: str | None = None
     wal_dir: str | None = None
-    reported: tuple[str, str | None] | None = None
 
     def words(self, verb: str, argument: str = "", names: Sequence[str] = ()) -> list[str]:
         """Return the command to run on the member's machine.
@@ -52,12 +47,9 @@ class StaticPod(msgspec.Struct, frozen=True):
         Args:
             names: The variables that name the member to a remote machine.
         """
-        data, wal = self.reported or (self.data_dir, self.wal_dir)
-        if data is None and verb == "check":
-            data, wal = USUAL_DIRECTORIES
         variables = [*names, *manifest_variables(Path(self.manifest))]
-        if data:
-            variables += [f"DATA_DIR={data}", f"WAL_DIR={wal or ''}"]
+        if self.data_dir:
+            variables += [f"DATA_DIR={self.data_dir}", f"WAL_DIR={self.wal_dir or ''}"]
         is_remote = self.data_dir is None  # there the script lies in the home directory (see `copy_command`)
         script = KUBEADM_SCRIPT.name if is_remote else str(KUBEADM_SCRIPT)
         command = ["sh", script, verb]
@@ -73,7 +65,9 @@ class StaticPod(msgspec.Struct, frozen=True):
 
     def over_ssh(self, words: list[str]) -> str:
         """Return what a person types on this machine to run a command on the member's machine."""
-        return command_line(["ssh", f"root@{self.host}", *map(shlex.quote, words)])
+        return command_line(
+            [sys.executable, "-Pm", "raftctl.runbook.etcd.relay", "ssh", f"root@{self.host}", *map(shlex.quote, words)]
+        )
 
 
 def manifest_variables(manifest: Path) -> list[str]:

@@ -168,7 +168,7 @@ def test_a_wipe_fails_unless_raftctl_has_read_the_present_file(tmp_path):
     wipe = partial(subprocess.run, ["sh", SCRIPT, "wipe"], env=machine.environment, capture_output=True, check=False)
     unanswered = wipe(input=b"")
     machine.write("y", CONFIG)
-    assert (unanswered.returncode, wipe(input=answer_to(unanswered.stdout.decode(), 1)).returncode) == (1, 1)
+    assert (unanswered.returncode, wipe(input=answer_to(unanswered.stdout.decode(), "node 1")).returncode) == (1, 1)
     assert (tmp_path / "data/member").exists()
     machine.run("wipe")
     machine.run("wipe")
