@@ -264,7 +264,7 @@ class EtcdClient:
         """Poll the member, and yield what changed."""
         previous: _Watched | None = None
         while True:
-            reported = self._status_at(self._poller.url_of(node))
+            reported = self._status(node)
             alarms = frozenset(name.lower() for member, name in reported.alarms if member == reported.header.member)
             current = _Watched(reported.state, reported.term, self._poller.numbers.get(reported.leader), alarms)
             if previous is None:

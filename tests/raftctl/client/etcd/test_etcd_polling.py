@@ -175,6 +175,17 @@ def test_a_balancer_does_not_stay_in_the_place_of_a_member():
     assert asked_at(polling.observe(1.0))[0] == "m1"
 
 
+def test_a_watch_does_not_follow_a_balancer_to_another_member():
+    replies = advertising("http://localhost:2379")
+    replies.behind["any"] = itertools.repeat("m1")
+    client = EtcdClient(replies, poller(replies, "any"), request_timeout_s=1.0, poll_timeout_s=1.0)
+    client.observe()
+    assert next(client.listen(1, None))
+    replies.behind["any"] = itertools.repeat("m2")
+    with pytest.raises(CtlError, match="not to node 1"):
+        next(client.listen(1, None))
+
+
 def test_a_lone_member_is_not_confused_with_an_etcd_of_this_machine():
     replies = Replies({"m1": 90})
     replies.members = encode({2: [encode({1: 11, 2: "m1", 4: "http://localhost:2379"})]})
