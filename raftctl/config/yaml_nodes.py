@@ -36,11 +36,14 @@ def compose(data: bytes, encoding: str, where: str) -> tuple[str, Any]:
     """
     import yaml  # noqa: PLC0415 (slow to load, and few commands need it)
 
-    class Loader(yaml.composer.Composer, yaml.CSafeLoader):  # type: ignore[misc]
+    parser: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML may have been built without libyaml
+    bases = (parser,) if issubclass(parser, yaml.composer.Composer) else (yaml.composer.Composer, parser)
+
+    class Loader(*bases):  # type: ignore[misc]
         """Has the composer in Python, because the one in C crashes on deep nesting."""
 
         def __init__(self, text: str) -> None:
-            yaml.CSafeLoader.__init__(self, text)
+            parser.__init__(self, text)
             yaml.composer.Composer.__init__(self)
 
         def compose_mapping_node(self, anchor: Any) -> Any:

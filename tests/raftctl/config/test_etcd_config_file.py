@@ -27,6 +27,11 @@ def test_every_form_is_read_and_edited(text, encoding):
     assert data.decode(encoding).count("# kept") == text.count("# kept")
 
 
+def test_a_file_is_read_with_a_pyyaml_that_lacks_libyaml(monkeypatch):
+    monkeypatch.delattr("yaml.CSafeLoader")
+    assert EtcdConfigFile(FORMS[5].encode(), "file").options == {"data-dir": "/srv/é"}
+
+
 @pytest.mark.parametrize("data", [b"", b"- a", b"a: [", b"a: \xff", b"[" * 5000], ids=range(5))
 def test_a_file_that_is_no_configuration_is_named(data):
     with pytest.raises(CtlError, match="the-file"):
