@@ -214,13 +214,16 @@ def test_retired_data_stays_while_the_present_data_is_in_doubt(tmp_path: Path, p
         cluster.add_driver()
         data = retire(cluster, REBUILT)
         remove = ("retired", "remove", "--node", "m1", "--driver", "local")
+        (tmp_path / "m2" / RESTORED).mkdir()  # m1 was left out of that restore
+        (data / BEFORE_RESTORE).mkdir()
+        assert refused_by(cluster, *remove, BEFORE_RESTORE) == ["not-needed"]
         put(cluster, "key", "intact-value")
         cluster.damage(3, b"intact-value", b"broken-value", blamed=3)
         assert "data-agrees" in refused_by(cluster, *remove)
         cluster.stop(3)
         cluster.wait_until_settled(2)
         assert "voters-up" in refused_by(cluster, *remove)
-        assert names_in(data) == {REBUILT}
+        assert names_in(data) == {REBUILT, BEFORE_RESTORE}
 
 
 def test_retired_data_stays_if_the_cluster_has_started_empty(alone: EtcdCluster):

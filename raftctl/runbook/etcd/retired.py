@@ -47,12 +47,13 @@ class RetiredOnMachines:
         self._typed = typed
 
     def list(self, nodes: Sequence[int]) -> Mapping[int, RetiredList | CtlError]:
-        """Return the directories of each member, oldest first, or its error."""
-        replies = ask_each(self._sizes, nodes)
+        """Return the directories of each member, oldest first, or its error. Any other member may show a restore too."""
+        observed = self._session.etcd.last_poll or self._session.observe()
+        replies = ask_each(self._sizes, sorted({*nodes, *(status.node_id for status in observed.of_members)}))
         self._session.deadline.restart()  # the drivers have their own limits
         names = [_NAME.fullmatch(name) for sizes in replies.values() if isinstance(sizes, dict) for name in sizes]
         restored_at = max((one["time"] for one in names if one and _is_of_restore(one)), default="")
-        return {node: one if isinstance(one, CtlError) else _described(one, restored_at) for node, one in replies.items()}
+        return {node: one if isinstance(one := replies[node], CtlError) else _described(one, restored_at) for node in nodes}
 
     def check_commands(self, nodes: Collection[int]) -> None:
         """Raise `config` if the context lacks the command that deletes data on one of these members."""

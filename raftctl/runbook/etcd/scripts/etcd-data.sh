@@ -54,6 +54,13 @@ check_stopped() {
   fi
 }
 
+# Succeeds only if etcd is seen to hold the lock of a directory, and so not if flock is missing: is_in_use DIRECTORY
+is_in_use() {
+  status=0
+  [ ! -e "$1/snap/db" ] || flock --nonblock "$1/snap/db" true || status=$?
+  [ $status = 1 ]
+}
+
 # Prints the nearest directory that exists.
 nearest() {
   if [ -e "$1" ]; then echo "$1"; else nearest "$(dirname "$1")"; fi
@@ -104,8 +111,8 @@ if [ "$verb" = check ]; then
 fi
 
 if [ "$verb" = delete ]; then
-  if [ ! -e "$data/member/snap/db" ] || flock --nonblock "$data/member/snap/db" true; then
-    echo "etcd is not running on $data, so $retired may still be needed" >&2
+  if ! is_in_use "$data/member" || is_in_use "$data/$retired"; then # `member` may be a link to it
+    echo "etcd is not known to run on $data without $retired, which may still be needed" >&2
     exit 1
   fi
   doomed=deleting-${retired#deleting-} # a part of the data must not pass for all of it

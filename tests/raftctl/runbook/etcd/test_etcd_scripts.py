@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -215,3 +216,20 @@ def test_no_member_joins_with_discovery():
         Manifest(yaml.safe_dump(pod("--discovery-endpoints=a:1")).encode(), "etcd.yaml").joining(MEMBERS)
     process = MemberProcess(["etcd", "--discovery-endpoints=a:1"], "/", {"ETCD_DISCOVERY_TOKEN": "t"})
     assert "discovery" not in repr(joining(process, MEMBERS)).lower()
+
+
+@pytest.mark.parametrize("doubt", ["member is a link to it", "no flock"])
+def test_old_data_that_may_be_in_use_is_not_deleted(tmp_path, doubt):
+    old = tmp_path / "retired-20260101T000000Z"
+    (old / "snap").mkdir(parents=True)
+    (tmp_path / "bin").mkdir()
+    if doubt == "no flock":
+        (tmp_path / "member/snap").mkdir(parents=True)
+        fake_ssh.program(tmp_path / "bin", "flock", "exit 127")
+    else:
+        (tmp_path / "member").symlink_to(old)
+    with (tmp_path / "member/snap/db").open("w") as database:
+        fcntl.flock(database, fcntl.LOCK_EX)
+        env = {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
+        done = subprocess.run(["sh", DATA_SCRIPT, "delete", old.name, tmp_path], env=env, check=False)
+    assert (done.returncode, old.exists()) == (1, True)
