@@ -174,7 +174,7 @@ FILES = {
     "tools/late.py": "from .stars import DEEP\ndef bonus(): return DEEP + 160",
     "tools/stars.py": "DEEP = 161\ndef starred(): return 162\ndef spare(): return 930",
 }
-GOLDEN = {"close": "a7a7a83a1708", "restock": "60dbe4d92bf8", "sell": "4a6fedabf7db"}
+GOLDEN = {"close": "a7a7a83a1708", "restock": "60dbe4d92bf8", "sell": "a099179476e6"}
 NUMBERS = re.findall(r"\b[19]\d\d\b", "".join(FILES.values()))
 
 
@@ -230,6 +230,39 @@ def test_an_edit_without_a_number_counts(old, new):
 )
 def test_an_edit_without_an_effect_does_not_count(old, new):
     assert fingerprints(edited(old, new)) == GOLDEN
+
+
+ITEM = "class Item:\n def cost(self): return 1"
+RECORD = "@dataclass(order=True)\nclass Item:\n a: int\n b: int"
+COST = "return 1", "return 2"
+INDIRECT = {
+    "a factory": ("", "d: dict[str, int] = defaultdict(lambda: 1)", "self.d['a'] += 5", ": 1", ": 2"),
+    "a factory in __init__": ("", "d: dict\n def __init__(self): self.d = defaultdict(int)", "self.d[1]", "int", "str"),
+    "a vague annotation": (ITEM, "d: dict\n def put(self): self.d[1] = Item()", "self.d[1].cost()", *COST),
+    "an initial object": (ITEM, "d: object = Item()", "self.d.cost()", *COST),
+    "an attribute in a helper": (f"{ITEM}\ndef f(shop): shop.d.cost()", "d: Item", "f(self)", *COST),
+    "an argument of a base": (f"{ITEM}\nclass Items(list[Item]): ...", "d: Items", "self.d[0].cost()", *COST),
+    "a name in a text": (ITEM, "d: Item", "getattr(self.d, 'cost')()", *COST),
+    "a name in a pattern": (ITEM, "d: Item", "match self.d:\n   case object(cost=f): f()", *COST),
+    "a subclass": (f"class A: ...\n{ITEM.replace('Item', 'B(A)')}", "", "A.__subclasses__()[0]().cost()", *COST),
+    "a module as a value": ("import helpers\nPLANS = [helpers]", "", "PLANS[0].discount()", "152", "153"),
+    "a decorator": ("@dataclass(eq=True)\nclass Item: ...", "d: list[Item]", "self.d.count(0)", "True", "False"),
+    "the order of fields": (RECORD, "d: list[Item]", "self.d.sort()", "a: int\n b", "b: int\n a"),
+    "the other branch": ("A = 0\nif dataclass: A = 1", "", "A", ": A = 1", ": pass\nelse: A = 1"),
+    "an alias of ClassVar": ("from typing import ClassVar as C", "FEE: C[int] = 1", "self.FEE", "= 1", "= 2"),
+    "an empty override": ("class Base(Replicated): R = {1: 2}", "#R = {}", "self.R", "#", ""),
+    "state that becomes local": ("", "d: int\n raft_local = ()", "self.d", "= ()", "= ('d',)"),
+}
+
+
+@pytest.mark.parametrize(("before", "members", "body", "old", "new"), INDIRECT.values(), ids=INDIRECT)
+def test_an_edit_counts_if_the_command_reaches_it_indirectly(before, members, body, old, new):
+    text = (
+        "from collections import defaultdict\nfrom dataclasses import dataclass\nfrom raft_engine import Replicated, command\n"
+        f"Base = Replicated\n{before}\nclass Shop(Base):\n {members}\n @command\n def sell(self):\n  {body}"
+    )
+    files = {"shop.py": text, "helpers.py": HELPERS}
+    assert fingerprints(files) != fingerprints(edited(old, new, files))
 
 
 def reformatted(text: str, dice: random.Random) -> str:

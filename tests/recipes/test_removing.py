@@ -11,7 +11,7 @@ from raft_engine.recipes.versions.set_aside import set_aside
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from tests.polling import until
-from tests.recipes.banks import Bank, deploy, running
+from tests.recipes.banks import TEMPLATE, Bank, deploy, running
 from tests.recipes.versions import version
 
 RECEIPTS = [("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")]
@@ -95,6 +95,37 @@ def test_a_call_from_before_the_retirement_is_not_applied_as_if_the_flag_had_bee
     app.deposit(1, 100)
     with pytest.raises(UnknownCall, match="other code of the command deposit"):
         cluster.restarted(NO_FLAG.cls, None)
+
+
+def with_rates(declaration):
+    """Return a bank whose fee comes from the attribute `rates`, which has this declaration."""
+    edits = {"#fee": "0", "- FEE#padding": "- self.rates['fee']", "#ledger": "credited", "#attributes": declaration}
+    return version(*edits.items(), template=f"from typing import ClassVar{TEMPLATE}", has_source=True).Served
+
+
+def test_state_can_become_a_constant_of_the_same_name():
+    old = with_rates("rates: dict[str, int] = {'fee': 1}")
+    new = with_rates("rates: ClassVar = {'fee': 1}; raft_retired = ('rates',)")
+    cluster = MemoryCluster({1: old, 2: old})
+    app = cluster.client(old)
+    prepare_deploy(app, new)
+    for node in (1, 2):
+        with pytest.raises(NotYetSupported, match="deposit pauses"):
+            app.deposit(1, 100)
+        cluster.restart(node, new, cluster.snapshot(node))
+    assert 99 == app.deposit(1, 100)
+    prepare_deploy(app, new)
+
+
+def test_a_constant_that_has_become_state_can_be_rolled_back():
+    old = with_rates("rates: ClassVar = {'fee': 1}")
+    new = with_rates("rates: dict[str, int] = {'fee': 1}\n    @command\n    def raise_fee(self): self.rates['fee'] = 5")
+    cluster = MemoryCluster({1: new, 2: new})
+    cluster.client(new).raise_fee()
+    cluster.restart(1, old, cluster.snapshot(1))
+    for node in (1, 2):
+        cluster.client(old, node).deposit(node, 100)
+    assert [{1: 99, 2: 99}] * 2 == [node.credited for node in cluster.nodes.values()]
 
 
 def test_an_attribute_cannot_be_both_kept_and_retired():

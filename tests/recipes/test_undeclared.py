@@ -19,6 +19,7 @@ from raft_engine.recipes.versions.removing import why_data_is_lost
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.types.log_id import BEFORE_LOG
 from tests.loopback import free_members
+from tests.recipes.versions import version
 from tests.service.services import node_of
 
 USED_IN_LINES = (functools, itertools, Any, ClassVar)
@@ -199,6 +200,20 @@ async def test_the_log_keeps_what_a_command_has_made_until_it_is_annotated(tmp_p
     for expected in (3, 4):
         async with running(tmp_path, members, Annotated) as raft:
             assert expected == await raft.state_machine.run()
+
+
+@pytest.mark.parametrize("value", ["[]", "[0]", "list()"])
+def test_the_log_restores_a_constant_that_commands_have_filled_once_it_is_state(value):
+    template = (
+        "from typing import ClassVar\nfrom raft_engine import Replicated, command\nclass App(Replicated):\n"
+        f" seen: ClassVar[list] = {value}\n @command\n def run(self): self.seen.append(1)"
+    )
+    old, new = (version(*edits, template=template, has_source=True).Served for edits in ([], [("ClassVar[list]", "list")]))
+    cluster = MemoryCluster({1: old})
+    cluster.client(old).run()
+    with pytest.raises(TypeError, match="is a ClassVar, but changes"):
+        cluster.snapshot(1)
+    assert old.seen == cluster.restarted(new, None).seen
 
 
 def stored_by_an_earlier_release(name, value):

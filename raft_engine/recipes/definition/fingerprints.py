@@ -5,16 +5,13 @@ modules. Those are all modules except the standard library, this library, and in
 
 - Methods, properties and `ClassVar` constants of the class, also through `super()`.
 - Functions, whole classes and constants. A constant is the text of the statements that assign or fill it, and never its value.
-- Of stored objects and arguments, the special methods, the validators, and the members whose names the command uses. Their
-  classes are found through annotations. Subclasses are found in the module of their base, in the modules of the commands,
-  and among what these modules import.
+- The initial values in the class that are more than a literal, and the factories of a `defaultdict`.
+- Of stored objects and arguments, the decorators, the special methods, the validators, and the members whose names the command
+  uses. Their classes are found through annotations, or else in the methods that use the attribute. Subclasses are found in the
+  module of their base, in the modules of the commands, and among what these modules import.
 
-**It ignores** comments, docstrings, formatting, the order of definitions, the annotations of functions and variables, the first
-values of the state, the attributes in `raft_local`, the names of the class and its modules, and the version of Python.
-
-**It cannot see** values from the environment or from files, the code of other distributions, a change that one module makes to
-another, a name that is computed at run time (except in `getattr(self, …)`), or the methods of an object that no annotation or
-name leads to. A module without source, such as a compiled one, counts like another distribution.
+**It ignores** comments, docstrings, formatting, the order of definitions, the annotations of functions and variables, the
+names of the class and its modules, and the version of Python. docs/deploys.md lists what it cannot see.
 
 **A command without source**, as in a class from `exec` or `type()`, has the empty string as its fingerprint, and is not checked
 for clocks and randomness.
@@ -31,7 +28,7 @@ import threading
 from typing import Any, Final
 
 from raft_engine.recipes.definition.reach import Application, Reach
-from raft_engine.recipes.definition.sources import FUNCTIONS, Node
+from raft_engine.recipes.definition.sources import FUNCTIONS, Node, ancestors
 from raft_engine.recipes.definition.unrepeatable import why_unrepeatable
 
 _IGNORED_FIELDS: Final = ("ctx", "kind", "type_comment", "type_params", "returns", "annotation")
@@ -83,13 +80,18 @@ def _hash(text: str) -> str:
 
 def _canonical(piece: Node, application: Application) -> str:
     """Return a text that is the same for all spellings of a piece of code, under every version of Python."""
-    texts, todo = [], [piece] if piece and _has_effect(piece) else []
+    todo = [piece] if piece and _has_effect(piece) else []
+    texts = ["else " for node in (ancestors(piece) if todo and type(piece) is not str else ()) if _is_in_else(node)]
     while todo:  # a long chain of `elif` would be too deep for recursion
         if isinstance(item := todo.pop(), str):
             texts.append(item)
         else:
             todo += reversed(_parts_of(item, application))
     return "".join(texts)
+
+
+def _is_in_else(node: Node) -> bool:
+    return isinstance(node.parent, ast.stmt) and node in getattr(node.parent, "orelse", ())
 
 
 def _has_effect(node: Node) -> bool:

@@ -9,10 +9,12 @@ from __future__ import annotations
 import ast
 import contextlib
 import functools
+import re
 import sys
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from raft_engine.recipes.definition.attributes import declared
 from raft_engine.recipes.definition.calls import Command
 from raft_engine.recipes.definition.sources import (
     FUNCTIONS,
@@ -30,6 +32,11 @@ from raft_engine.recipes.definition.sources import (
 _HEADS: Final = ("test", "target", "iter", "items", "subject", "pattern", "guard")
 _CONSTRUCTORS: Final = ("__init__", "__new__", "__post_init__", "__init_subclass__", "model_post_init")
 _PLAIN_DECORATORS: Final = ("command", "query", "property", "setter", "staticmethod", "classmethod", "abstractmethod")
+_NAMING_BY_TEXT: Final = ("getattr", "hasattr", "setattr", "attrgetter", "methodcaller")
+_VAGUE: Final = re.compile(r"\b(dict|list|set|tuple|deque|defaultdict|OrderedDict|object|Any)\b(?!\[)")
+"""Matches an annotation that does not say which classes the attribute holds."""
+_COMPARING: Final = re.compile(r"\b(order=True|compare=False)")
+"""Matches a class whose comparisons depend on the order or the options of its fields."""
 
 
 def note_definition(cls: Any) -> None:
@@ -47,6 +54,7 @@ class Application:
 
     Attributes:
         bases: The application's classes in the method resolution order, each with its node, or None if it has no source.
+        uses: The expressions in these classes that name an attribute of any object, by that name.
     """
 
     def __init__(self, cls: Any) -> None:
@@ -59,7 +67,7 @@ class Application:
         ]
         homes = [source for source, *_ in origins.values()]
         self.modules = Modules(loaded, homes, {distribution_of(file) for file in files if file} - {*LIBRARIES})
-        self.local = cls.raft_local
+        self.local, self.retired, self.state = cls.raft_local, cls.raft_retired, declared(cls)
         self.bases: dict[type, Node] = {}
         for base in cls.__mro__:
             if base in origins:
@@ -68,6 +76,9 @@ class Application:
             elif not isinstance(module := self.modules.named(base.__module__), str) or base in owners:
                 self.bases[base] = _node_of_mixin(base, getattr(module, "classes", []))
         self.nodes = [node for node in self.bases.values() if node]
+        self.uses: dict[str, list[Node]] = {}
+        for use in (one for node in self.nodes for one in ast.walk(node) if type(one) is ast.Attribute):
+            self.uses.setdefault(use.attr, []).append(use)
         self.lineage, self.family = functools.cache(self._lineage), functools.cache(self._family)
 
     def classes_in(self, annotation: Node, seen: set[Node]) -> Iterator[Node]:
@@ -101,13 +112,7 @@ class Application:
         homes = {
             node.source.tree for node in (cls, *(node for base, node in self.bases.items() if node and _has_commands(base)))
         }
-        named = [
-            one
-            for home in homes
-            for name in home.bindings
-            if "(" not in name
-            for one in self.modules.bound(home, name, set())
-        ]
+        named = [one for home in homes for one in self.modules.everything_in(home)]
         near = [one for thing in (*homes, *named) for one in getattr(thing, "classes", [thing]) if type(one) is ast.ClassDef]
         return {base for one in near if cls in self.lineage(one) for base in self.lineage(one)}
 
@@ -167,34 +172,61 @@ class Reach:
         pieces: list[Node] = []
         for binding in bindings:
             if type(binding) is ast.ClassDef:
-                self._meet(self._application.lineage(binding))
+                self._meet((self._application.lineage if self._is_strict else self._application.family)(binding))
             if not (self._is_strict and (type(binding) is ast.ClassDef or getattr(binding, "is_doubtful", False))):
                 pieces += _pieces_of(binding)
             pieces += _supplied_to(binding)
         self.links.add((user, name, tuple(pieces)))
         self.pieces.update(pieces)
 
+    def _cover_heads(self, heads: list[Node]) -> None:
+        self.links.add((None, "@", tuple(heads)))
+        self.pieces.update(heads)
+
     def _cover_member(self, name: str, user: Node = None, start: int = 0) -> None:
         """Cover what `self.name` means. The search begins at the position `start` among the bases."""
         application = self._application
+        if name in (*application.local, *application.retired):  # the command no longer sees the stored value
+            self.links.add((user, f".{name}", ("no state",)))
         if name in application.local:
             return
         statements = [one.parent for cls in application.nodes for one in cls.bindings.get(name, ())]
         annotations = [one.annotation for one in statements if isinstance(one, ast.AnnAssign)]
         self._meet_annotated(annotations)
-        is_state = annotations and "ClassVar" not in ast.unparse(annotations[0])
+        if annotations and not self._is_strict:
+            self._cover_contents(name, is_vague=bool(_VAGUE.search(ast.unparse(annotations[0]))))
         for base, cls in [*application.bases.items()][start:]:
             # `connect` makes a subclass in which a property of this library hides each attribute of the state.
             is_of_client = getattr(getattr(vars(base).get(name), "fget", None), "__module__", "").startswith("raft_engine.")
             self.lacks_source |= cls is None and name in vars(base) and not (name.startswith("__") or is_of_client)
-            own = [one for one in (cls.bindings.get(name, ()) if cls else ()) if type(one) in FUNCTIONS or not is_state]
+            definitions = cls.bindings.get(name, ()) if cls else ()
+            own = [one for one in definitions if self._counts(name, one)]
             self._cover(user, f".{name}", own)
             self._passes_self |= any(map(_is_decorated, own))
             if own and not self._is_strict:  # a decorator of the class may wrap its methods
-                self.links.add((None, "@", tuple(cls.decorator_list)))
-                self.pieces.update(cls.decorator_list)
-            if any(type(one) in FUNCTIONS or getattr(one.parent, "value", one) not in (None, one) for one in own):
+                self._cover_heads(cls.decorator_list)
+            if any(type(one) in FUNCTIONS or getattr(one.parent, "value", one) not in (None, one) for one in definitions):
                 return  # this definition hides those of the later bases
+
+    def _counts(self, name: str, binding: Node) -> bool:
+        """Return whether to cover a definition in the replicated class.
+
+        A snapshot fails if a command fills a `ClassVar` container, or makes an undeclared attribute. Only the log then has the
+        data, so turning these into state must not change the fingerprint. Any other initial value may hold code.
+        """
+        value = getattr(binding.parent, "value", None)
+        if value and ast.unparse(value) in ("{}", "[]"):
+            return False
+        is_state = name in self._application.state and type(binding) not in FUNCTIONS
+        return not is_state or not (self._is_strict or isinstance(value, ast.Constant))
+
+    def _cover_contents(self, name: str, *, is_vague: bool) -> None:
+        """Cover what other methods put into an attribute: a factory, and objects that its annotation does not name."""
+        for use in self._application.uses.get(name, ()):
+            if type(use.ctx) is ast.Store and "defaultdict(" in ast.unparse(statement_of(use)):
+                self._cover(None, f".{name}", [use])
+            for node in ast.walk(use.scope) if is_vague else ():
+                self._meet_annotated([getattr(node, "func", None), getattr(node, "annotation", None)])
 
     def _meet_annotated(self, annotations: Iterable[Node]) -> None:
         """Note that the command may meet objects of the classes in these annotations, and of their subclasses."""
@@ -207,12 +239,16 @@ class Reach:
             parameters = [
                 part for method in cls.bindings.get("__init__", ()) for part in ast.walk(method) if type(part) is ast.arg
             ]
-            self._meet_annotated(
-                one.annotation for one in (*parameters, *ast.walk(cls)) if type(one) is ast.AnnAssign or one in parameters
-            )
+            declarations: list[Node] = [*parameters, *(one for one in ast.walk(cls) if type(one) is ast.AnnAssign)]
+            type_arguments = [base.slice for base in cls.bases if type(base) is ast.Subscript]
+            self._meet_annotated([*(one.annotation for one in declarations), *type_arguments])
+            if not self._is_strict:  # these decide how the objects compare, and whether they can change
+                self._cover_heads([cls] if _COMPARING.search(ast.unparse(cls)) else [*cls.decorator_list, *cls.keywords])
 
     def _cover_by_name(self) -> None:
         """Cover the members that the name of an attribute may mean, and the methods that Python or a framework calls."""
+        for name in [*self._if_passed] if self._passes_self else ():
+            self._cover_member(name)
         for cls in [*self._classes]:
             for name, bindings in [*cls.bindings.items()]:
                 is_named = name in self._attributes or (name[0] == name[-1] == "_" and type(bindings[0]) in FUNCTIONS)
@@ -224,15 +260,14 @@ class Reach:
                 )
                 if (not self._is_strict) if constructs else is_named:
                     self._cover(None, f"{cls.name}.{name}", bindings)
-        for name in [*self._if_passed] if self._passes_self else ():
-            self._cover_member(name)
 
     def _visit(self, piece: Node) -> None:
         nodes = [piece]
         for node in nodes:  # the list grows during the loop
             if isinstance(node, ast.Name | ast.Attribute):
                 self._follow(node, piece)
-            self._meet_annotated([node.annotation] if hasattr(node, "annotation") else ())
+            self._attributes.update(_attributes_in_text(node))
+            self._meet_annotated([getattr(node, "annotation", None)])
             acts = not self._is_strict and self._application.is_field(node)
             skipped = [getattr(node, "returns", None), None if acts else getattr(node, "annotation", None)]
             nodes += [
@@ -248,6 +283,10 @@ class Reach:
         # A library may move a name between its modules.
         self.links.add((piece, name, tuple(f"{one.partition('.')[0]} {one.rpartition('.')[2]}" for one in outside)))
         self.outside |= {(node, one) for one in outside}
+        if is_whole and not self._is_strict:  # whoever gets a module may use any name in it
+            meanings += [
+                one for module in meanings if type(module) is ast.Module for one in application.modules.everything_in(module)
+            ]
         bindings = [one for one in meanings if not isinstance(one, str | ast.Module) and one not in application.nodes]
         self._cover(piece, name, (one for one in bindings if piece not in ancestors(one)))
 
@@ -297,6 +336,13 @@ def _last_name(node: Node) -> str:
     """Return `b` for `b`, `a.b` and `a.b(c)`, and an empty string for other expressions."""
     named = getattr(node, "func", node)
     return str(getattr(named, "attr", getattr(named, "id", "")))
+
+
+def _attributes_in_text(node: Node) -> list[str]:
+    """Return the attributes that a node names without a dot, as `attrgetter("cost")` and `case Order(cost=0)` do."""
+    arguments = node.args if type(node) is ast.Call and _last_name(node) in _NAMING_BY_TEXT else ()
+    texts = [str(one.value) for one in arguments if type(one) is ast.Constant]
+    return [*getattr(node, "kwd_attrs", ()), *(part for text in texts for part in text.split("."))]
 
 
 def _class_of_receiver(name: Node) -> Node:

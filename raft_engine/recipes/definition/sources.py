@@ -216,6 +216,10 @@ class Modules:
                 found += [binding, *self._origins(binding, name, seen)]
         return found
 
+    def everything_in(self, module: Node) -> list[Node]:
+        """Return what `bound` gives for each name of a module."""
+        return [one for name in module.bindings if "(" not in name for one in self.bound(module, name, set())]
+
     def _origins(self, binding: Node, name: str, seen: set[Node]) -> list[Node]:
         statement = binding.parent
         if isinstance(statement, ast.ImportFrom):

@@ -130,7 +130,7 @@ def check_prepared(state: State, members: Collection[int], version: Program, loc
         raise Rejected(f"{subject} {change}, which node {older[0]} of an earlier release would not notice; {UPGRADE_FIRST}")
 
     dropped = {name for name, (annotation, _value) in state.foreign.items() if annotation == DROPPED}
-    if revived := dropped & version.all_attributes:
+    if revived := dropped.intersection(version.declared or version.attributes):
         raise Rejected(f"{subject} has the attribute {min(revived)}, whose data was retired; give the attribute a new name")
 
     removed = set.intersection(*(program.set_aside_for(version) for program in (state.program, *running.values())))

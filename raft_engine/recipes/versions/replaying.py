@@ -133,7 +133,9 @@ class Replay:
         if lacking_here and call.name in writer.changes:
             self._check_lacking(call, index, writer, lacking_here)
 
-        only_this_node_has = own_program.hidden_for(writer, [call.name])
+        # Until a version announces it as state, only the log has what commands have put into a `ClassVar` container.
+        never_state = writer.all_attributes.difference(state.programs.attributes)
+        only_this_node_has = own_program.hidden_for(writer, [call.name]) - never_state
         if writer.declared is None:  # the program lists no attribute that only a helper makes, so the writer may have had it
             state.tracker.watched = only_this_node_has.difference(own_program.changes.get(call.name, ()))
         set_aside_by_writer = own_program.all_attributes.intersection(call.without)
