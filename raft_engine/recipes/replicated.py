@@ -558,7 +558,7 @@ class Replicated(ServedMachine):
             with state.tracker.command(hidden_attributes):
                 result = self._raft_in_context(method.run, self, typed)
         except BaseException as error:
-            failure = self._raft_failure_of_command(error, method, call.name, index)
+            failure = self._raft_detached_failure(error)
             if failure is None:  # a fault of this node, which the other nodes do not have
                 raise
             return failure
@@ -572,15 +572,6 @@ class Replicated(ServedMachine):
         if isinstance(call, Call) or (call.wants_plain and state.keeps_plain_calls):
             return detached(result, self)
         return _reply_or_copy(self, method, result, wants_plain=call.wants_plain)
-
-    def _raft_failure_of_command(
-        self, error: BaseException, method: Command[..., Any], name: str, index: int
-    ) -> Failure | None:
-        """Return a command's failure, or None for a fault of this node. Warn if the caller may have seen a success."""
-        failure = self._raft_detached_failure(error)
-        if failure is not None and self._raft_ran_other_code and not method.is_built_in:
-            self._raft_replay.note_failure(name, index, error)
-        return failure
 
     def _raft_detached_failure(self, error: BaseException) -> Failure | None:
         """Return `failure_of(error)`, after copying the error's arguments and attributes so that

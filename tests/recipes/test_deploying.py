@@ -202,9 +202,8 @@ def test_edited_code_warns_once_if_it_applies_entries_without_a_fingerprint(tmp_
     cluster.client(new.App).pay("1A", new.Method.CARD)
     assert [] == caplog.messages
     cluster.restart(1, new.App, None)
-    other_code, failure = caplog.messages
-    assert "check_upgrade" in other_code
-    assert "(book) was written by other code, and raises ValueError" in failure
+    (warning,) = caplog.messages
+    assert "check_upgrade" in warning
 
 
 def test_an_attribute_that_moves_into_raft_local_needs_a_value():

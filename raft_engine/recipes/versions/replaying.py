@@ -186,18 +186,6 @@ class Replay:
         is_replicated = attribute in self._state.foreign  # the values that this node stores for other versions
         return seems_unused and is_replicated
 
-    def note_failure(self, command: str, index: int, error: BaseException) -> None:
-        """Log that a command has failed here, whose entry was written by other code. No caller gets this error."""
-        if (kind := f"{command}/{type(error).__name__}") not in self._warned:
-            self._warned.add(kind)
-            logger.warning(
-                "entry %d (%s) was written by other code, and raises %s here; "
-                "unless its caller got the same error, this node has lost an acknowledged change",
-                index,
-                command,
-                type(error).__name__,
-            )
-
     def _warn(self, call: ExactCall, index: int, difference: str) -> None:
         if difference not in self._warned:
             self._warned.add(difference)

@@ -26,21 +26,12 @@ def hidden_from_queries(state: State, members: Collection[int]) -> Collection[st
 def set_aside(state: State, members: Collection[int]) -> SetAside | None:
     """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
     programs = state.programs.in_force(members)
-    # `EXPECTED` is not a node id. It is the key of the version that was given to `prepare_deploy`, if any.
-    program_by_node = {node: program for node, program in programs.items() if node != EXPECTED}
-    prepared_program = programs.get(EXPECTED)
-
-    member_programs = [*program_by_node.values()]
-    missing_by_node = {
-        node: _used_attributes_lacked_by(state, program, member_programs) for node, program in program_by_node.items()
-    }
-    missing_in_prepared: set[str] = set()
-    if prepared_program is not None:
-        missing_in_prepared = _used_attributes_lacked_by(state, prepared_program, member_programs)
-    attributes = sorted(missing_in_prepared.union(*missing_by_node.values()))
+    owners = [program for node, program in programs.items() if node != EXPECTED]
+    missing_by_node = {node: _lacked_by(program, owners) for node, program in programs.items()}
+    attributes = sorted(set().union(*missing_by_node.values()))
     if not attributes:
         return None
-    is_prepared = bool(missing_in_prepared)
+    is_prepared = bool(missing_by_node.pop(EXPECTED, None))
     lacking = [node for node, names in missing_by_node.items() if names]
     detail, hint = _described(attributes, lacking, is_prepared=is_prepared)
     return SetAside(attributes, lacking, is_prepared, detail, hint)
@@ -64,23 +55,8 @@ def _described(attributes: list[str], lacking: list[int], *, is_prepared: bool) 
     return detail, "; ".join(remedies)
 
 
-def _used_attributes_lacked_by(state: State, program: Program, member_programs: list[Program]) -> set[str]:
-    """Return the attributes that the members' commands use, and that `program` lacks."""
-    missing: set[str] = set()
-    for owner in member_programs:
-        missing.update(name for name in owner.set_aside_for(program) if _is_used_by_commands(state, owner, name))
-    return missing
-
-
-def _is_used_by_commands(state: State, owner: Program, name: str) -> bool:
-    """Return whether commands use the attribute `name` of the program `owner`.
-
-    Only such an attribute is worth reporting. Others, such as a cache, may differ between the members permanently.
-    """
-    if name in owner.unstorable:  # no snapshot can hold it, so it is not replicated
-        return False
-    if name in owner.attributes or name in owner.changed_attributes:
-        return True
-    # The program does not show every use. This node also tracks the attributes that its own commands
-    # use, and keeps in `foreign` the replicated attributes that only other versions have.
-    return name in state.tracker.used or name in state.foreign
+def _lacked_by(program: Program, owners: Collection[Program]) -> set[str]:
+    """Return the state of `owners` that `program` lacks. A program of 0.9.0 also holds caches, which may differ for good."""
+    return {
+        name for owner in owners for name in owner.set_aside_for(program) if name in (owner.declared or owner.attributes)
+    }
