@@ -414,7 +414,10 @@ class Replicated(ServedMachine):
         return self.raft_state.interface.interface_id
 
     def _raft_version(self) -> str:
-        return f"{self.raft_program()}-{self.raft_state.code}".rstrip("-")
+        state = self.raft_state
+        # The code covers only the modules that have commands, and the fingerprints cover the helpers too.
+        source = state.code and state.code[:4] + state.full_program.id[:4]
+        return f"{self.raft_program()}-{source}".rstrip("-")
 
     def _raft_why_log_is_safer(self) -> str:
         """Return why a snapshot of this node may lack effects that a replay of the log would restore, or an empty string."""

@@ -259,9 +259,7 @@ def check_upgrade(
         test.hint, test.paused, test.succeeded = edits.hint, paused, succeeded
         old_client = _Client(old(), examples or {})
         test.make_calls([old_client], calls)
-        if before_deploy is not None:
-            before_deploy(blocking_client(test.cluster, old))
-        test.prepare(old, new)
+        test.prepare(old, new, before_deploy)
         test.roll_out(new, "is upgraded", [old_client], calls)
         if edits.drops_data:
             continue
@@ -269,6 +267,7 @@ def check_upgrade(
         test.roll_out(old, "is rolled back", [old_client], calls)
         new_client = _Client(new(), new_examples, has_new_version=True)
         both_clients = [old_client, new_client]
+        test.prepare(old, new, before_deploy)
         test.roll_out(new, "is upgraded again", both_clients, calls)
         test.roll_back_one_node(old, new, both_clients, calls)
         test.compare(1, 2, 3)
@@ -326,7 +325,9 @@ class _Run:
         self.calls: list[_Call] = []
         """The commands and queries that were carried out."""
 
-    def prepare(self, old: Make, new: Make) -> None:
+    def prepare(self, old: Make, new: Make, set_flags: Callable[[Any], object] | None) -> None:
+        if set_flags is not None:
+            set_flags(blocking_client(self.cluster, old))
         with self._failing("prepare_deploy fails"):
             prepare_deploy(blocking_client(self.cluster, old), new)
 

@@ -93,6 +93,13 @@ def test_members_take_a_snapshot_when_a_version_is_prepared_and_after_a_call_tha
         assert is_wanted == state.wants_snapshot
 
 
+def test_the_version_that_operators_see_changes_with_a_helper_in_another_module():
+    machines = FREE.cls(), CHARGING.cls()
+    for machine in machines:
+        machine.raft_state.code = "0123abcd"
+    assert 2 == len({machine._raft_version() for machine in machines})
+
+
 def test_an_edit_keeps_an_empty_node_from_the_whole_log():
     cluster, _ = running(FREE)
     assert not may_fail_from_start(cluster.nodes[1].raft_state, (1, 2))

@@ -146,7 +146,7 @@ def test_only_a_version_that_has_run_may_lack_an_attribute_without_retiring_it()
 def test_the_check_passes_both_kinds_of_retirement_and_finds_a_flag_that_is_not_set(capsys):
     check_upgrade(HEAP.cls, NO_HEAP.then().cls, runs=1, calls=8)
     assert NO_HEAP.cls.raft_equivalent["deposit"] in capsys.readouterr().out
-    options = {"paused": ["set_has_bonus"], "runs": 1, "calls": 8}
+    options = {"paused": ["set_has_bonus"], "examples": {"is_on": [False]}, "runs": 2, "calls": 8}
     check_upgrade(FLAG.cls, NO_FLAG.then().cls, before_deploy=lambda bank: bank.set_has_bonus(True), **options)
     assert NO_FLAG.cls.raft_equivalent["deposit"] in capsys.readouterr().out
     with pytest.raises(AssertionError, match="differ"):
