@@ -72,7 +72,7 @@ from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.from_plain import convert
 from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.plain import encode, encode_in_order
-from raft_engine.recipes.versions.admission import check_fit, decoded
+from raft_engine.recipes.versions.admission import check_fit, check_forwarded, decoded
 from raft_engine.recipes.versions.announcing import (
     ANNOUNCEMENT,
     DEPLOYMENT,
@@ -319,6 +319,8 @@ class Replicated(ServedMachine):
         return RemoteCalls(self, raft)
 
     def _raft_forwarded(self, data: bytes) -> bytes:
+        if self.raft_state.has_other_programs:
+            check_forwarded(self.raft_state, data)
         return not_ahead(data)
 
     def raft_leases(self) -> Iterable[Lease]:

@@ -6,7 +6,7 @@ import ast
 
 import pytest
 
-from raft_engine import ConfigError, NotYetSupported, Rejected, prepare_deploy
+from raft_engine import ConfigError, NotYetSupported, RaftError, Rejected, prepare_deploy
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.recipes.versions.admission import entry_for
@@ -14,7 +14,7 @@ from raft_engine.recipes.versions.replaying import may_fail_from_start
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from raft_engine.types.deploys import Needs
-from tests.polling import until
+from tests.polling import DEADLINE_S, until
 from tests.recipes.banks import Bank, deploy, running
 from tests.recipes.versions import as_of_0_9
 from tests.service.services import REPLAYING
@@ -152,6 +152,25 @@ async def test_a_forgotten_preparation_ends_the_start_and_loses_nothing(started,
         await services.open(1, state_machine=CHARGING.cls)
     await services.start(1)
     assert {1: 100} == await services.rafts[1].state_machine.credits()
+
+
+@pytest.mark.slow
+async def test_a_call_of_a_member_that_missed_the_deploy_does_not_stop_the_others(started):
+    services = await started(3, machine=FREE.cls)
+    behind = services.rafts[3]
+    app = behind.state_machine
+    await app.note(1)
+    request = Request(app.raft_codec, FREE.cls.deposit, {"key": 1, "amount": 100})
+    late = entry_for(app.raft_codec, request.data, (1, 2, 3), 0)
+    await services.stop(1, 2)
+    await services.start(1, 2, state_machine=CHARGING.cls)
+    for node in (1, 2):
+        await services.rafts[node].state_machine.note(2)
+    if await services.leader() is behind:
+        await behind.trigger.transfer_leader(1, wait_s=DEADLINE_S)
+    with pytest.raises(RaftError):
+        await behind.client_write(late, forward=True, timeout_s=1)
+    assert {} == await services.rafts[1].state_machine.credits()
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ A call is checked against the program of each member. Before a deploy, the appli
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection
 from typing import Final
 
@@ -52,6 +53,19 @@ def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) 
         session, serial, floor, call = numbered
         return write_data(session, serial, floor, _entry_for_call(codec, call, members, now_ms))
     return _entry_for_call(codec, data, members, now_ms)
+
+
+def check_forwarded(state: State, data: bytes) -> None:
+    """Check a write that another member has admitted. If that member was cut off, it may know nothing of a deploy.
+
+    Raises:
+        NotYetSupported: This leader, and each member with its version, would stop before the entry.
+    """
+    numbered, programs = split_data(data), state.programs
+    with contextlib.suppress(Rejected):  # it is no call, or is validated elsewhere
+        call = decoded(data if numbered is None else numbered[-1])
+        if not runs_alike(call, programs.by_id.get(call.program, state.program), state.program, programs):
+            raise NotYetSupported(f"{_MIXED}: the command {call.name} has other code on the leader")
 
 
 def decoded(data: bytes) -> ExactCall:
