@@ -65,6 +65,18 @@ def test_the_command_that_used_a_retired_attribute_pauses_without_a_declaration(
         app.deposit(1, 100)
 
 
+def test_a_command_without_source_pauses_while_it_would_change_a_retired_attribute():
+    cluster, app = in_use(*RECEIPTS)
+    new = version(("#attribute", "raft_retired = ('receipts',)"))
+    prepare_deploy(app, new.Served)
+    for node in (2, 1):
+        with pytest.raises(NotYetSupported, match="book pauses"):
+            app.book(new.Booking(seat="1B"))
+        app.reserve("1C")
+        cluster.restart(node, new.Served, cluster.snapshot(node))
+    cluster.client(new.Served).book(new.Booking(seat="1B"))
+
+
 def test_a_retired_attribute_can_return_until_a_call_has_missed_it():
     cluster, app = running(HEAP)
     app.deposit(1, 100)

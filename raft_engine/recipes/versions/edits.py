@@ -52,8 +52,8 @@ def equivalence(command: str, earlier: Program, later: Program) -> str:
 
 def runs_alike(call: ExactCall, writer: Program, reader: Program, programs: Programs) -> bool:
     """Return whether `reader` may apply a call that `writer` has admitted, at the place in the log that has these `programs`."""
-    if not is_edited(call.name, writer, reader):
-        return True
+    if not is_edited(call.name, writer, reader):  # without source text, a retirement is the only sign of an edit
+        return writer.fingerprints is None or {*reader.retired}.isdisjoint(writer.changes.get(call.name, ()))
     orders = (writer, reader), (reader, writer)
     if not any(later.equivalent.get(call.name) == equivalence(call.name, earlier, later) for earlier, later in orders):
         return False

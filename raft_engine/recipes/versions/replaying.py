@@ -121,7 +121,8 @@ class Replay:
         if not runs_alike(call, writer, own_program, state.programs):
             raise UnknownCall(
                 f"entry {index} was written for other code of the command {call.name} "
-                f"({fingerprint(writer, call.name)}, and here {fingerprint(own_program, call.name)}); {PREPARE_FIRST}; "
+                f"({fingerprint(writer, call.name) or 'unknown'}, and here {fingerprint(own_program, call.name) or 'unknown'}); "
+                f"{PREPARE_FIRST}; "
                 "if the edit keeps the effect, you may instead add the line that check_upgrade prints"
             )
         self._check_local(call, writer)
