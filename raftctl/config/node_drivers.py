@@ -35,6 +35,17 @@ def driver_of(context: ContextEntry, node_id: int) -> str:
     return node.driver or "http"  # on raft_engine, the context's driver is only for the nodes without a table
 
 
+def chosen_driver(context: ContextEntry, node_id: int) -> str:
+    """Return the driver with which the operator wants a node's process to be run, or "" if the context names none."""
+    if is_of_etcd(context):
+        name = _choice(context, context.nodes.get(node_id, NodeEntry())) or context.driver or "http"
+    else:
+        name = driver_of(context, node_id)
+    if name != "http":
+        return name
+    return "local" if context.sandbox else ""
+
+
 def driver_of_others(context: ContextEntry) -> str:
     """Return the driver of the nodes without a table, and of the members of etcd for which none was chosen."""
     if not is_of_etcd(context):

@@ -14,6 +14,7 @@ from raftctl.advice import COMMAND
 from raftctl.commands.completers import complete_nodes
 from raftctl.commands.member_addresses import advising_installation, ask_member
 from raftctl.commands.options import NodeArgument, option
+from raftctl.config.node_drivers import chosen_driver
 from raftctl.config.settings import Engine
 from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import usage
@@ -29,6 +30,7 @@ from raftctl.runbook.lock import current_run
 from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
 from raftctl.session import Session
+from raftctl.text import listed, node_list
 
 _CATCH_UP_S: Final = 900.0
 _RESTART_S: Final = 120.0
@@ -99,9 +101,11 @@ def rolling_restart(
             raise usage("--while-stopped needs the text of a command", "type it in quotes; the cluster does not store it")
         patches = reboot or while_stopped is not None
         if patches and driver not in {None, "ssh"}:
-            hint = "leave out --driver, or work on each machine by hand with only --driver manual"
+            hint = "use --driver ssh, or work on each machine by hand with only --driver manual"
             raise usage(f"{'--reboot' if reboot else '--while-stopped'} needs the driver ssh", hint)
         order = restart_order(session.observe(), nodes)
+        if patches and driver is None:
+            _check_ssh_may_replace(session, order, has_command=while_stopped is not None)
         drivers = {node: _restart_driver(session, node, "ssh" if patches else driver) for node in order}
         if patches:
             limit_s = session.settings.timeout_s(_PATCH_S)
@@ -112,6 +116,20 @@ def rolling_restart(
         else:
             params = RestartParams(only=nodes, drivers=drivers, timeout_s=session.timeout_s)
             start(session, EtcdRestart(params) if is_etcd else RollingRestart(params))
+
+
+def _check_ssh_may_replace(session: Session, nodes: list[int], *, has_command: bool) -> None:
+    """Refuse to use ssh for a node to which the context gives another driver. A mere reboot of raft_engine only warns."""
+    context = session.settings.context
+    others = {node: name for node in nodes if context and (name := chosen_driver(context, node)) not in {"", "ssh"}}
+    if not others:
+        return
+    option_name = "--while-stopped" if has_command else "--reboot"
+    names = listed(sorted(set(others.values())))
+    conflict = f"{option_name} needs the driver ssh, but the context has {names} for {node_list(sorted(others))}"
+    if has_command or session.settings.engine is Engine.ETCD:
+        raise usage(conflict, "add --driver ssh if raftctl can log in there, or work by hand with only --driver manual")
+    session.output.warn(f"{conflict}; this run uses ssh", "to omit this warning, add --driver ssh")
 
 
 def _restart_driver(session: Session, node: int, typed_driver: str | None) -> str:

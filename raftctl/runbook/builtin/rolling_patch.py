@@ -57,7 +57,8 @@ class RollingPatch(RollingRestart):
         # A raftctl that knows no command must not resume such a run, so the name differs.
         self.name = self.name.replace("restart", self.verb)
         placeholder = COMMAND if text else None
-        self.command = Command("rolling-restart", while_stopped=placeholder, reboot=params.reboot, only=params.only)
+        command = Command("rolling-restart", while_stopped=placeholder, reboot=params.reboot, only=params.only)
+        self.command = command.with_options(driver="ssh")  # the context of whoever repeats it may have another driver
         if text:
             self.rolled_back = "no node is left stopped; what the command has changed remains"
 

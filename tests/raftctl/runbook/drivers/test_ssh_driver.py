@@ -276,6 +276,21 @@ def test_the_command_runs_while_each_node_is_stopped(raftctl, machines, cluster,
     assert versions == [{"node": node, "before": before, "after": "0.99.0"} for node in (2, 3, 1)]
 
 
+@pytest.mark.parametrize("setting", ['driver = "local"', '[contexts.demo.nodes.2]\ndriver = "command"', 'sandbox = "dev"'])
+def test_the_command_replaces_the_driver_of_the_context_only_on_request(raftctl, machines, setting):
+    configure(raftctl, setting)
+    assert "--driver ssh" in raftctl(patch(more="--only 2"), code=2).error["hint"]
+    assert machines.events == []
+    raftctl(patch(more="--only 2 --driver ssh"))
+
+
+@pytest.mark.parametrize(("driver", "warns"), [("local", True), ("ssh", False), ("http", False)])
+def test_a_reboot_warns_that_it_replaces_the_driver_of_the_context(raftctl, machines, driver, warns):
+    configure(raftctl, f'driver = "{driver}"')
+    assert ("this run uses ssh" in raftctl("rolling-restart --reboot --only 2 --yes").err) is warns
+    assert "boot 2" in machines.events
+
+
 def test_the_result_names_a_changed_version(raftctl, machines):
     assert "to 0.99.0 on node 2\n" in raftctl("rolling-restart --while-stopped upgrade --only 2 --yes").out
     assert "version" not in raftctl("rolling-restart --while-stopped upgrade --only 2 --yes").out

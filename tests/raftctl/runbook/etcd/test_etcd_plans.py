@@ -259,3 +259,10 @@ def test_a_restore_leaves_a_learner_out_unless_it_is_named(etcd, raftctl, option
         raftctl(f"backup restore --from-survivor --driver manual {options}")
     _session, runbook = start.call_args.args
     assert (sorted(runbook.params.members), sorted(runbook.params.left_out)) == (restored, left_out)
+
+
+@pytest.mark.parametrize("option", ["--reboot", "--while-stopped true"])
+def test_patching_does_not_replace_the_driver_of_a_member(etcd, raftctl, monkeypatch, option):
+    monkeypatch.setattr("raftctl.commands.operate.maintenance.start", mock.Mock())
+    assert "command for node 3" in raftctl(f"rolling-restart {option} --yes -o json", code=2).error["message"]
+    raftctl(f"rolling-restart {option} --only m2 --yes")
