@@ -63,7 +63,6 @@ directory.
 """
 _FOR_ERROR: Final[Mapping[str, Hint]] = {
     "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
-    "not_an_endpoint": Advice("correct the endpoint", Command("context show")),
 }
 _GENERAL_HINTS: Final = (Advice(), Advice(IS_IT_THERE), Advice(ENDPOINT_HINT))
 """The hints of errors that say nothing about why a node is silent."""
@@ -94,6 +93,9 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id)
         elif node.error.code in _FOR_ERROR:
             yield Diagnosis(Severity.BAD, evidence, _FOR_ERROR[node.error.code], node=node.node_id)
+        elif node.error.code == "not_an_endpoint":
+            fix = node.error.hint or Advice("correct the endpoint", Command("context show"))
+            yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id)
         elif node.error.code == "host_refused" and (check_dns := to_check_dns(node.management, node.node_id)):
             fix = Advice(check_dns, node.error.hint.under("if it does"))  # the name may lead to another node
             yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id)

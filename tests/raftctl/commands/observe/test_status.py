@@ -268,6 +268,12 @@ def test_another_server_that_answers_is_reported_as_no_endpoint(cluster, raftctl
     assert codes == ["not_an_endpoint"]
 
 
+@pytest.mark.parametrize(("status", "named"), [(404, "--engine etcd"), (429, "gateway")])
+def test_doctor_keeps_the_hint_for_a_reply_that_is_not_from_a_node(cluster, raftctl, status, named):
+    cluster.answers("/v1/status", *[httpx.Response(status, text="no") for _ in range(50)], method="GET", node=2)
+    assert named in raftctl("doctor", code=10).out
+
+
 def test_what_a_node_says_cannot_steer_the_terminal(cluster, raftctl):
     cluster.nodes[1]["alarms"] = [{"code": "c", "detail": "\x1b[2Jgone\x07", "hint": "", "node": None}]
     for form in ("table", "wide", "json"):
