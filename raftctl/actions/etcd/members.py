@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from raftctl.actions import requests
@@ -49,7 +49,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
         cluster=observed.cluster,
         send=lambda: client.add_member(name, url),
         seen=lambda after: f"{url} is a learner" if has_peer_url(after, url) else None,
-        findings=list(_rules_to_add(observed, name, url)),
+        findings=list(_rules_to_add(observed, name, url, client.listed_members())),
         steps=[
             "the quorum does not change",
             Advice("start the member with the options that are printed, then", Command("member promote", N)),
@@ -57,13 +57,11 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
     )
 
 
-def _rules_to_add(observed: Observation, name: str, url: str) -> Iterator[Finding]:
+def _rules_to_add(observed: Observation, name: str, url: str, members: Mapping[int, Member]) -> Iterator[Finding]:
     learners = observed.membership.learners
     down = observed.down
     yield has_leader(observed)
-
-    places = dict.fromkeys(address.raft for address in observed.membership.nodes.values())
-    yield finding("not-a-member", not has_peer_url(observed, url), f"peer URLs: {listed(places)}", "an unused peer URL")
+    yield _address_free(url, members)
 
     same = [status.node_id for status in observed.statuses if status.etcd and status.etcd.name == name]
     measured = node_list(same, "has this name", "have this name") if same else "the name is free"
@@ -83,6 +81,20 @@ def has_peer_url(observed: Observation, url: str) -> bool:
     return url.partition("://")[2] in {address.raft for address in observed.membership.nodes.values()}
 
 
+def _address_free(url: str, members: Mapping[int, Member], *, moving: int | None = None) -> Finding:
+    """Check that no member uses the host and port of a new peer URL. The member `moving` may have it as its peer URL."""
+
+    def is_among(urls: Iterable[str]) -> bool:
+        return url.partition("://")[2] in {used.partition("://")[2] for used in urls}
+
+    for_peers = [node for node, member in members.items() if node != moving and is_among(member.peer_urls)]
+    for_clients = [node for node, member in members.items() if is_among(member.client_urls)]
+    users = for_peers or for_clients
+    use = "peers" if for_peers else "clients"
+    measured = f"{node_list(users, 'has', 'have')} this address for {use}" if users else "the address is free"
+    return finding("not-a-member", not users, measured, "an unused peer URL")
+
+
 def set_address(session: Session, observed: Observation, typed: str) -> Action:
     """Change the peer URL of a voter. `typed` has the form `NAME=PEER-URL`, where a number or an id may replace the name."""
     client = session.etcd
@@ -91,12 +103,13 @@ def set_address(session: Session, observed: Observation, typed: str) -> Action:
     members = client.listed_members()
     node = node_named(name, members)
     check_member(observed, node)
-    member = members.pop(node)
+    member = members[node]
     has_work = member.peer_urls != (url,)
+    to_restart = "restart the member with the new URL in --initial-advertise-peer-urls, and let it listen there"
 
     def seen(_after: Observation) -> str | None:
         is_done = any(one.id == member.id and one.peer_urls == (url,) for one in client.listed_members().values())
-        return f"node {node} has the peer URL {url}" if is_done else None
+        return f"node {node} has the peer URL {url}; unless you have done so, {to_restart}" if is_done else None
 
     return Action(
         name="set_address",
@@ -109,15 +122,12 @@ def set_address(session: Session, observed: Observation, typed: str) -> Action:
         send=lambda: client.set_peer_url(member.id, url),
         seen=seen,
         findings=list(_rules_to_move(observed, node, url, members, has_work=has_work)),
-        steps=[
-            printable(f"{url} replaces {listed(member.peer_urls)}"),
-            "restart the member with the new URL in --initial-advertise-peer-urls, and let it listen there",
-        ],
+        steps=[printable(f"{url} replaces {listed(member.peer_urls)}"), to_restart],
     )
 
 
 def _rules_to_move(
-    observed: Observation, node: int, url: str, others: Mapping[int, Member], *, has_work: bool
+    observed: Observation, node: int, url: str, members: Mapping[int, Member], *, has_work: bool
 ) -> Iterator[Finding]:
     voters = observed.membership.voters
     yield has_leader(observed)
@@ -125,10 +135,7 @@ def _rules_to_move(
     hint = Advice("some versions of etcd would promote it", Command("member remove", node), "then add it at the new URL")
     yield finding("target-voter", node in voters, f"node {node} is a {observed.role(node)}", "a voter", hint=hint)
 
-    address = url.partition("://")[2]
-    users = [one for one, other in others.items() if any(used.partition("://")[2] == address for used in other.peer_urls)]
-    measured = node_list(users, "has this address", "have this address") if users else "the address is free"
-    yield finding("not-a-member", not users, measured, "an unused peer URL")
+    yield _address_free(url, members, moving=node)
 
     # etcd does not say where a member listens. The only voter needs no peer to reach it.
     if has_work and node in voters and len(voters) > 1:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import renewal_due, seconds
-from raftctl.advice import FILE, NAME, URL, Advice, Command, Hint, N, OtherCommand, Placeholder
+from raftctl.advice import FILE, NAME, Advice, Command, Hint, N, OtherCommand, Placeholder
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import expiring
@@ -186,12 +186,18 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _to_correct_peer_url(facts: DoctorInput, status: NodeStatus, in_manifest: str | None) -> Advice:
-    """Return how to register a member with its real peer URL."""
+    """Return how to make a member's registered peer URL and its real one agree."""
+    restart = "if the registered URL is right, restart the member with it in its options, and let it listen there"
     if status.node_id in facts.now.membership.learners:  # before 3.5.31 and 3.6.12, an update promotes a learner
-        return Advice(Command("member remove", status.node_id), "then add it again with its real peer URL")
-    etcd_member_id = status.incarnation
-    update = OtherCommand("etcdctl member update", etcd_member_id, peer_urls=in_manifest or URL)
-    return Advice("register its real peer URL", update)
+        remove = Command("member remove", status.node_id)
+        return Advice(restart, "otherwise", remove, "then add it again with its real peer URL")
+    update: Command
+    if in_manifest and "," in in_manifest:  # raftctl sets only one URL
+        update = OtherCommand("etcdctl member update", status.incarnation, peer_urls=in_manifest)
+    else:
+        member = f"{status.node_id}={in_manifest}" if in_manifest else Placeholder(f"{status.node_id}=PEER-URL")
+        update = Command("member set-address", member)
+    return Advice(restart, "otherwise register its real peer URL", update)
 
 
 def _judge_peer_url(status: NodeStatus, peer: PeerUrl, in_manifest: str | None, fix: Advice) -> Diagnosis | None:

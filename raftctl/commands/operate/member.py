@@ -83,7 +83,7 @@ def set_address(
     """Change the addresses of a member that has moved.
 
     You can restart the node on its new addresses either before or after this command. If the cluster has no
-    leader, use raft-engine set-address.
+    leader, use raft-engine set-address. On etcd, pass NAME=PEER-URL, and restart the member with that URL.
     """
     if session.settings.engine is Engine.ETCD:
         perform(session, [plan_for(observe_settled(session), lambda now: etcd_members.set_address(session, now, member))])

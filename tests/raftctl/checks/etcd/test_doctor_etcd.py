@@ -82,6 +82,21 @@ def test_a_peer_url_that_nobody_serves(is_open, in_manifest, severities):
     assert [one.severity for one in diagnoses(observed, etcd=vitals)] == severities
 
 
+@pytest.mark.parametrize(
+    ("in_manifest", "command"),
+    [
+        ("", "raftctl member set-address 1=PEER-URL"),
+        ("http://b:1", "raftctl member set-address 1=http://b:1"),
+        ("http://b:1,http://c:1", "etcdctl member update a"),
+    ],
+)
+def test_a_wrong_peer_url_needs_a_restart_or_another_address(in_manifest, command):
+    own = {"name": "m1", "initial-advertise-peer-urls": in_manifest}
+    vitals = Vitals(peer_urls={1: PeerUrl("http://a:1", is_open=False)}, own_options=own)
+    (found,) = diagnoses(healthy(etcd=EtcdStatus(name="m1")), etcd=vitals)
+    assert command in str(found.fix).partition("restart")[2]
+
+
 def test_a_command_that_etcd_lacks_asks_for_no_option(raftctl):
     assert "does not work on etcd" in raftctl("--engine etcd -e http://127.0.0.1:1 purge-log", code=5).err
 

@@ -266,3 +266,21 @@ def test_patching_does_not_replace_the_driver_of_a_member(etcd, raftctl, monkeyp
     monkeypatch.setattr("raftctl.commands.operate.maintenance.start", mock.Mock())
     assert "command for node 3" in raftctl(f"rolling-restart {option} --yes -o json", code=2).error["message"]
     raftctl(f"rolling-restart {option} --only m2 --yes")
+
+
+@pytest.mark.parametrize("command", ["set-address m3", "add m4"])
+@pytest.mark.parametrize("url", ["http://m3:2379", "https://m2:2379", "http://m2:2380"])
+def test_an_address_in_use_is_no_new_peer_url(etcd, raftctl, command, url):
+    assert raftctl(f"member {command}={url} --yes -o json", code=5).error["rule_ids"] == ["not-a-member"]
+
+
+def test_the_result_of_a_new_peer_url_asks_for_the_restart(etcd, raftctl):
+    as_before = etcd._listed
+
+    def change(_url, method, _request=b"", *, within_s):
+        if method == "Cluster/MemberUpdate":
+            etcd._listed = lambda node: as_before(node).replace(b"m3:2380", b"m3:2390")
+        return b""
+
+    etcd.change = change
+    assert "restart the member" in raftctl("member set-address m3=http://m3:2390 --yes").out
