@@ -115,6 +115,8 @@ _NO_ROLLBACK_CODES: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
 """Failures after which nothing is undone, because another run or a person may be changing the cluster."""
 _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, ExitCode.NOT_FOUND})
 """These exit codes say that nothing was changed."""
+_ANSWER_WAIT_S: Final = 15.0
+"""How long a finished rollback waits for its nodes to answer. It is short, because a rollback cannot be interrupted."""
 _GUARD_EVERY_S: Final = 1.0
 """How often the rules are checked while a step waits for a person."""
 _HOW_PARAMETERS: Final = frozenset({"driver", "drivers", "timeout_s", "has_timeout", "backup", "where", "discards"})
@@ -793,6 +795,7 @@ class Run:
         failures = self._undo_all(plan.to_undo)
         if failures:
             return self._end_after_failed_undos(lead_in, error, failures)
+        self._await_answers(plan.to_undo)
         return self._end_rolled_back(lead_in, error, undone=[step.title for step in plan.to_undo], gone=plan.reasons_gone)
 
     def _plan_rollback(self, undoable: Sequence[Step]) -> _RollbackPlan:
@@ -832,6 +835,17 @@ class Run:
             if error.code in _NO_ROLLBACK_CODES or error.code == "point_of_no_return":
                 break
         return failures
+
+    def _await_answers(self, undone: Sequence[Step]) -> None:
+        """Give the nodes that a rollback has started time to answer, so that its result does not call them down.
+
+        An undo may end as soon as its node listens, because the node may be unable to answer without a quorum.
+        """
+        started = {node for step in undone if step.driver not in {"", "manual"} for node in self.nodes_of(step)}
+        again = self.poll(_ANSWER_WAIT_S, every_s=0.2)
+        with suppress(CtlError):
+            while started and started.intersection(self._silent_or_stopped()) and again():
+                pass
 
     def _try_undo(self, step: Step) -> CtlError | None:
         """Undo one step. If that fails, record the failure, and return its error."""
@@ -904,12 +918,13 @@ class Run:
     def _nodes_down(self) -> str:
         """Return the end of a message that names the members which are down. A wrong command may have stopped any node."""
         with suppress(CtlError):
-            observed = self.client.observe(full_timeout_for=ALL_NODES)
-            statuses = {node: observed.status(node) for node in observed.down}
-            down = [node for node, status in statuses.items() if status is None or status.stopped]
-            if down:
+            if down := self._silent_or_stopped():
                 return f"; but {node_list(down, 'is', 'are')} down or unreachable"
         return ""
+
+    def _silent_or_stopped(self) -> list[int]:
+        observed = self.client.observe(full_timeout_for=ALL_NODES)
+        return [node for node in observed.down if (status := observed.status(node)) is None or status.stopped]
 
     def _end_past_point_of_no_return(self, error: CtlError, reason: str) -> CtlError:
         """Leave the cluster in a safe state and ask the operator to continue, because the run can no longer be undone."""

@@ -172,6 +172,25 @@ def test_a_rollback_names_the_node_that_a_wrong_command_has_stopped(raftctl, clu
     assert "node 3 is down" in raftctl("rolling-restart --only 2 --yes -o json", code=8).error["message"]
 
 
+def test_a_rollback_waits_for_a_node_that_answers_only_some_time_after_its_start(raftctl, cluster, monkeypatch):
+    requests_left = []
+
+    def fail_after_stop(_driver):
+        cluster._stop_raft(2, {})
+        raise CtlError("command_failed", "stop has failed")
+
+    def come_up(_request):
+        if requests_left and requests_left.pop() == 0:
+            cluster._start_raft(2, {})
+
+    configure(raftctl, '[contexts.demo.nodes.2]\ndriver = "command"\nstop = "true"\nstart = "true"')
+    monkeypatch.setattr(CommandDriver, "_stop", fail_after_stop)
+    monkeypatch.setattr(CommandDriver, "start", lambda _driver: requests_left.extend(range(30)))
+    cluster.hooks.append(come_up)
+    message = raftctl("rolling-restart --only 2 --yes -o json", code=8).error["message"]
+    assert ("is down" in message, cluster.all_run()) == (False, True)
+
+
 @pytest.mark.parametrize("status", [0, 255])
 def test_a_delayed_reboot_is_awaited_even_if_it_ends_the_connection(raftctl, machines, cluster, status):
     fake_ssh.program(machines.root, "systemctl", f'echo "$1" > "$ROOT/asked"; [ "$1" != reboot ] || exit {status}')
