@@ -67,7 +67,7 @@ _KNOWN_FAULTS: Final[Mapping[Fault, tuple[Severity, str, Hint]]] = {
     Fault.DEFRAGMENTING_CORRUPTS: (
         Severity.INFO,
         "in which defragmenting a member that is catching up can corrupt data",
-        Advice(_UPDATE, "until then, let raftctl check for such a member when you defragment", Command("defragment")),
+        Advice(_UPDATE, "until then, defragment only with raftctl, which checks for such a member"),
     ),
     Fault.DEFRAGMENTING_CRASHES: (
         Severity.INFO,

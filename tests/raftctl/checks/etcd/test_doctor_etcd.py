@@ -97,6 +97,10 @@ def test_a_wrong_peer_url_needs_a_restart_or_another_address(in_manifest, comman
     assert command in str(found.fix).partition("restart")[2]
 
 
+def test_a_fault_of_the_version_asks_for_no_defragmentation():
+    assert {tuple(one.advice.commands) for one in diagnoses(healthy(version="3.4.23"))} == {()}
+
+
 def test_a_command_that_etcd_lacks_asks_for_no_option(raftctl):
     assert "does not work on etcd" in raftctl("--engine etcd -e http://127.0.0.1:1 purge-log", code=5).err
 
