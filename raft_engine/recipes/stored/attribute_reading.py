@@ -96,7 +96,6 @@ class AttributeReader:
         self._described = ""
         self.programs = programs
         """The programs that may have written the data."""
-        self._has_read_programs = False
         self._foreign_attributes: dict[str, tuple[str, Any]] = {}
         # The reader calls `_successor_of` in the middle of a value, whenever it meets a class that `names` lacks.
         self._reader: Reader = Reader(names, renamed=self._successor_of, is_old=is_old)
@@ -110,7 +109,6 @@ class AttributeReader:
         while (attribute := self._next_attribute()) is not None:
             if attribute.name == PROGRAMS:  # they explain the classes in the attributes that follow
                 self.programs = msgspec.msgpack.decode(attribute.value, type=Programs)
-                self._has_read_programs = True
             elif _belongs_to_class(self._state, attribute, self.programs):
                 return attribute
             elif attribute.name not in self._state.machine.raft_local:
@@ -119,9 +117,7 @@ class AttributeReader:
 
     def result(self, own_values: dict[str, Any]) -> Decoded:
         """Return the values of the class's own attributes, together with everything else that the pass has read."""
-        if self._has_read_programs:
-            return Decoded({PROGRAMS: self.programs, **own_values}, self._foreign_attributes)
-        return Decoded(own_values, self._foreign_attributes)
+        return Decoded({PROGRAMS: self.programs, **own_values}, self._foreign_attributes)
 
     def _next_attribute(self) -> Attribute | None:
         """Read the three items of the next attribute: name, annotation and value. Return None at the end of the data."""
