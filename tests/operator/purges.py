@@ -16,6 +16,12 @@ def due_upto(world, metrics):
     return max(metrics.purged.index, metrics.snapshot.index - world.kept_entries)
 
 
+def _has_applied_only_the_record(before, now):
+    """Return whether no other write, and no snapshot from a leader, can have purged the log during a command."""
+    is_recorded = now.applied.index == before.applied.index + 1 and now.snapshot.index <= before.applied.index
+    return now.applied == before.applied or is_recorded
+
+
 class Purges:
     """The logs at the start of a command."""
 
@@ -27,7 +33,7 @@ class Purges:
         changed = {node for kind, node in self.command.changes if kind in {"purge-log", "snapshot"}}
         for node in sorted(changed & self._before.keys()):
             before, now = self._before[node], self.world.metrics(node)
-            if now is None or now.applied != before.applied:  # a snapshot from the leader purges the log too
+            if now is None or not _has_applied_only_the_record(before, now):
                 continue
             if now.purged.index > self._due_before(before):
                 self._judge_log(node, before, now)

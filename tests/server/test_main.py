@@ -32,6 +32,7 @@ from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.metrics import ServerState
 from tests.messages import mentions
+from tests.polling import until
 from tests.server.node_files import Files, running
 from tests.tokens import hash_token
 
@@ -88,7 +89,7 @@ async def test_stopped_engines_leave_no_garbage_for_the_collector(tmp_path):
                 await until_started(node)
                 stopped = [weakref.ref(node.raft), weakref.ref(node.store)]
                 await restart(node)
-                assert [reference() for reference in stopped] == [None, None]
+                await until(lambda stopped=stopped: not any(reference() for reference in stopped))  # a thread may still end
         finally:
             gc.enable()
             gc.unfreeze()
