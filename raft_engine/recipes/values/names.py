@@ -177,7 +177,8 @@ class Names:
             variables = own + imported
 
         for name, value in variables:
-            if isinstance(value, type):
+            # `Generic` as a base brings in the module `typing`, in which this class warns if it is compared.
+            if isinstance(value, type) and name != "_UnionGenericAlias":
                 self._add_reachable_classes(value, with_constructors=False)
                 self._add_alias(name, value)
             elif isinstance(value, FunctionType) and value.__module__ == module:
