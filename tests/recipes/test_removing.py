@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from raft_engine import ConfigError, NotYetSupported, Rejected, prepare_deploy
+from raft_engine import ConfigError, NotYetSupported, Rejected, command, prepare_deploy
 from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.recipes.versions.set_aside import set_aside
 from raft_engine.testing.memory_cluster import MemoryCluster
@@ -153,6 +153,21 @@ def test_only_a_version_that_has_run_may_lack_an_attribute_without_retiring_it()
     for lacking, name in ((Bank(fee=5), "sizes"), (HEAP.then(ledger="renamed"), "credited")):
         with pytest.raises(Rejected, match=rf"never run.*raft_retired = \('{name}',\)"):
             prepare_deploy(app, lacking.cls)
+
+
+def test_a_version_that_only_leaves_out_commands_and_their_data_can_be_prepared():
+    class Closing(Bank().cls):
+        is_closed: bool
+
+        @command
+        def close(self) -> None:
+            self.is_closed = True
+
+    app = MemoryCluster({1: Closing}).client(Closing)
+    app.close()
+    prepare_deploy(app, Bank().cls)
+    with pytest.raises(NotYetSupported, match="prepared"):
+        app.close()
 
 
 def test_the_check_passes_both_kinds_of_retirement_and_finds_a_flag_that_is_not_set(capsys):
