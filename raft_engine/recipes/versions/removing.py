@@ -65,8 +65,6 @@ def why_data_is_lost(state: State, members: Collection[int], filled: Collection[
             attribute that it lacks, so by itself it takes a stored 0 or False for no data, unless a new attribute may
             have taken its place with another value.
     """
-    if not state.programs.of_members:
-        return ""
     recorded = state.programs.by_id.values()
     if undone := state.tracker.undone.difference(*(program.all_attributes for program in recorded)):
         return (
