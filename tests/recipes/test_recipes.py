@@ -176,7 +176,8 @@ async def test_a_new_command_is_refused_until_every_member_knows_it(tmp_path):
         await services.stop(node_id)
         await services.start(node_id, state_machine=NewStock)
     wait = services.rafts[3].wait(DEADLINE_S)
-    await wait.metrics(lambda _: all(new.versions.get(node) == 2 for node in (1, 2, 3)), "version 2")
+    state = new.raft_state
+    await wait.metrics(lambda _: not state.has_other_programs, "the new program on all members")
     assert 10 == await services.rafts[3].state_machine.double("apples")
     await services.stop()
 
