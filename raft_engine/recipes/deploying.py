@@ -46,9 +46,8 @@ def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
         None. With asyncio, await it.
 
     Raises:
-        Rejected: `version` adds or edits something, has never run in this cluster, and lacks an attribute with data
-            that it does not retire. Or it needs the data of a retired attribute. Or it has an edit or a retirement
-            while a member runs 0.9.0.
+        Rejected: `version` is no rollback, and lacks an attribute with data that it does not retire. Or it needs the
+            data of a retired attribute. Or it has an edit or a retirement while a member runs 0.9.0.
         TypeError: `version` cannot be replicated.
     """
     if version is None:

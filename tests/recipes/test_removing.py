@@ -165,7 +165,7 @@ def test_a_version_that_only_leaves_out_commands_and_their_data_can_be_prepared(
 
     app = MemoryCluster({1: Closing}).client(Closing)
     app.close()
-    prepare_deploy(app, Bank().cls)
+    prepare_deploy(app, Bank(padding=1).cls)
     with pytest.raises(NotYetSupported, match="prepared"):
         app.close()
 

@@ -133,17 +133,20 @@ def check_prepared(state: State, members: Collection[int], version: Program, loc
 
     removed = set.intersection(*(program.set_aside_for(version) for program in (state.program, *running.values())))
     lost = sorted(filter(state.tracker.is_hidden_by_setting_aside, removed.difference(local)))
-    if lost and not _is_rollback(state, version):
+    if lost and not _is_rollback(state, version, lost):
         raise Rejected(
             f"{subject} has never run in this cluster, and lacks the attribute {lost[0]}, which has data; "
             + _keep_or_retire(version, lost)
         )
 
 
-def _is_rollback(state: State, version: Program) -> bool:
-    """Return whether a version has run before, or only leaves things out. Then it neither renames nor needs what it lacks."""
+def _is_rollback(state: State, version: Program, lost: list[str]) -> bool:
+    """Return whether a version has run before, or only leaves out the attributes `lost` with the commands that change them."""
     own = state.program
-    has_source = version.fingerprints is not None and all(version.fingerprints.values())
-    is_part = has_source and version.commands.keys() <= own.commands.keys() and not version.missing_in(own)
-    alike = [program for program in state.programs.by_id.values() if program.declarations_id == version.declarations_id]
-    return any(not edited_commands(program, version) for program in ([own, *alike] if is_part else alike))
+    has_source = version.fingerprints is not None and all(version.fingerprints.values())  # so that their readers pause
+    adds_nothing = version.commands.keys() <= own.commands.keys() and not version.missing_in(own)
+    keeps_a_writer = any((command, name) in state.programs.changes for command in version.commands for name in lost)
+    return (has_source and adds_nothing and not keeps_a_writer) or any(
+        program.declarations_id == version.declarations_id and not edited_commands(program, version)
+        for program in state.programs.by_id.values()
+    )
