@@ -6,6 +6,7 @@ import pytest
 
 from raftctl.command_table import COMMANDS, works_on_etcd
 from tests.acceptance.etcd_cluster import CALM, CURRENT, EtcdCluster, environment, needs_etcd, needs_etcdutl
+from tests.acceptance.test_etcd_verbs import REBUILT, retire
 from tests.raftctl.asking import CASES, NEVER_ASK, ON_MACHINES, Case, plans_in_each_manner
 from tests.raftctl.fake_cluster import REFUSED
 
@@ -27,6 +28,8 @@ ON_ETCD = [
     "member add m4=http://127.0.0.1:1",
     "member promote m2",
     "member remove m2",
+    "member set-address m2=http://127.0.0.1:1",
+    "retired remove --driver local",
     "replace-node m2 --with m4=http://127.0.0.1:1",
     "rolling-restart",
     "drain m1",
@@ -57,6 +60,7 @@ def etcd(tmp_path_factory):
         members.form()
         members.done("trigger", "transfer-leader", "--to", "m1", "--yes")
         members.done("snapshot", "save", str(members.folder / "cp.db"))
+        retire(members, REBUILT)
         yield members
 
 
