@@ -6,7 +6,6 @@ import pytest
 
 from raftctl.command_table import COMMANDS, works_on_etcd
 from tests.acceptance.etcd_cluster import CALM, CURRENT, EtcdCluster, environment, needs_etcd, needs_etcdutl
-from tests.acceptance.test_etcd_verbs import REBUILT, retire
 from tests.raftctl.asking import CASES, NEVER_ASK, ON_MACHINES, Case, plans_in_each_manner
 from tests.raftctl.fake_cluster import REFUSED
 
@@ -60,7 +59,7 @@ def etcd(tmp_path_factory):
         members.form()
         members.done("trigger", "transfer-leader", "--to", "m1", "--yes")
         members.done("snapshot", "save", str(members.folder / "cp.db"))
-        retire(members, REBUILT)
+        (members.folder / "m1/retired-20260301T000000Z/snap").mkdir(parents=True)
         yield members
 
 
