@@ -24,6 +24,7 @@ from raft_engine.recipes.client import batches
 from raft_engine.recipes.client.endpoints import CALLS_MAX, Endpoints
 from raft_engine.recipes.definition.calls import NoSuchCall
 from raft_engine.types.reply import CALL_BYTES_MAX
+from tests.polling import until
 from tests.ports import free_ports
 from tests.service.services import Counter, Services
 from tests.tokens import hash_token
@@ -208,6 +209,7 @@ async def test_a_query_goes_to_a_member_that_has_it_and_a_command_waits_for_all(
     services = Services(tmp_path, 2)
     await asyncio.gather(services.start(1, state_machine=Shop), services.start(2, state_machine=NewerShop))
     try:
+        await until(lambda: 2 == len(services.rafts[1].state_machine.raft_state.programs.of_members))
         for first in (1, 2):
             shop = connect(NewerShop, [services.url(node, "") for node in (first, 3 - first)], timeout_s=120)
             with pytest.raises(NotYetSupported, match=r"no command 'close'; not yet on node 1"):
