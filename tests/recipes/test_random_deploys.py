@@ -135,7 +135,7 @@ class Team:
         return True
 
     async def fail_power(self, bank):
-        """Start all nodes with a version that nobody has prepared, and then with the previous one."""
+        """Start all nodes with a version that was not prepared, and then with the previous one."""
         await self.write(1)
         for raft in self.services.rafts.values():
             raft.fail(ConfigError("the power fails"))

@@ -283,7 +283,7 @@ class Reach:
         # A library may move a name between its modules.
         self.links.add((piece, name, tuple(f"{one.partition('.')[0]} {one.rpartition('.')[2]}" for one in outside)))
         self.outside |= {(node, one) for one in outside}
-        if is_whole and not self._is_strict:  # whoever gets a module may use any name in it
+        if is_whole and not self._is_strict:  # code that gets a module may use any name in it
             meanings += [
                 one for module in meanings if type(module) is ast.Module for one in application.modules.everything_in(module)
             ]

@@ -58,7 +58,7 @@ class RollingPatch(RollingRestart):
         self.name = self.name.replace("restart", self.verb)
         placeholder = COMMAND if text else None
         command = Command("rolling-restart", while_stopped=placeholder, reboot=params.reboot, only=params.only)
-        self.command = command.with_options(driver="ssh")  # the context of whoever repeats it may have another driver
+        self.command = command.with_options(driver="ssh")  # a context that repeats it may have another driver
         if text:
             self.rolled_back = "no node is left stopped; what the command has changed remains"
 
