@@ -221,7 +221,7 @@ def test_rejoin(site: Site, cluster: LivedIn):
     site.lead(1)
     cluster[3].terminate()
     cluster[3].start("--stopped")
-    site.text("rejoin.md", "If the node does not start").inline("^raftctl rejoin-node.*http")
+    site.text("rejoin.md", "If the node does not start").inline("^raftctl rejoin-node")
     assert retired(cluster)[2] == before[2] + 2
     cluster.healthy()
     with reading(cluster, "rejoin.md", "Retired data", samples=site.is_direct) as page:
