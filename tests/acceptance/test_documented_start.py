@@ -1,4 +1,4 @@
-"""The README's first screen, the quick start and the page on scripting, run as a script runs them.
+"""The README's commands, the quick start and the page on scripting, run as a script runs them.
 
 Only the README is also typed on a terminal. No command is repeated.
 """
@@ -81,10 +81,10 @@ def script(make_cluster):
 
 
 @pytest.mark.parametrize("has_terminal", [pytest.param(True, marks=pytest.mark.slow), False])
-def test_the_first_screen_of_the_readme(script, has_terminal):
-    first_screen = (ROOT / "README.md").read_text("utf-8").partition("[operate an etcd]")[0]
-    up, *lines = (line for line in commands(first_screen) if line.startswith("raftctl "))
-    (confirmation,) = re.findall(r"`(--.*?)`", first_screen)
+def test_the_three_main_commands_of_the_readme(script, has_terminal):
+    section = sections("../README.md")["On your computer"]
+    up, *lines = (line for line in commands(section) if line.startswith("raftctl "))
+    (confirmation,) = re.findall(r"`(--.*?)`", section)
     script.run(up)
     leader = script.data("raftctl status")["leader"]
     for line in lines:
