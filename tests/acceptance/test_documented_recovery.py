@@ -80,8 +80,9 @@ def assert_sound(cluster: LivedIn, load: Load, upto: float = float("inf")) -> No
 @pytest.mark.slow
 def test_every_section_with_commands_is_followed():
     needs_root = "Daily backup"  # test_backups runs the command of its unit
+    rehearsed = ["Create the repository", "Prepare each machine", "Check the copies", "Restore from the copy"]
     followed = {
-        "backups.md": [SAVE, needs_root, MAX_AGE, OBJECT_STORE, "Restore keys", EVERYTHING],
+        "backups.md": [SAVE, needs_root, MAX_AGE, OBJECT_STORE, "Restore keys", EVERYTHING, *rehearsed],
         "disaster.md": [MAJORITY, DAMAGED, LOST_DISK, "Two clusters"],
     }
     assert {page: [heading for heading, text in sections(page).items() if commands(text)] for page in followed} == followed

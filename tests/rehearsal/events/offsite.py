@@ -15,7 +15,7 @@ from tests.rehearsal.manual import inline, section, shown
 from tests.rehearsal.names import NAME
 from tests.rehearsal.programs import require
 
-PAGE: Final = "backup-copies.md"
+PAGE: Final = "backups.md"
 RESTORE: Final = "Restore from the copy"
 BACKUPS: Final = "/var/lib/raft-backup"
 EXAMPLE: Final = "orders-20261218T140007Z-18204.raftbackup"
