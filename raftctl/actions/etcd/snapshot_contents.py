@@ -3,7 +3,7 @@
 A snapshot is a bbolt database: a file of equally large pages, which form B+ trees. The root tree maps names to
 *buckets*, and each bucket is a tree of its own. The bucket `members` has one JSON value for each member. The bucket
 `key` has each change since the last compaction. Its keys begin with the revision (u64, big-endian), and end with `t`
-for a deletion. Its values are `KeyValue` messages.
+for a deletion. Its values are `KeyValue` messages, which begin with the key.
 
 A page of a tree begins with a header, which is followed by its elements. All numbers are little-endian:
 
@@ -26,7 +26,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftctl.client.etcd.messages import Member
-from raftctl.client.etcd.protobuf import blobs, decode
+from raftctl.client.etcd.protobuf import leading_blob
 
 _FIELDS: Final = {"peerURLs": "peer_urls", "clientURLs": "client_urls", "isLearner": "is_learner"}
 """The fields of a member that have other names in the database."""
@@ -72,9 +72,13 @@ def keys_in(database: bytes | mmap.mmap) -> KeyCount | None:
         revisions = [value for name, value in _bucket(database, b"meta") if name in _COMPACTIONS]
         last_change = b""
         for last_change, value in _bucket(database, b"key"):
-            apply = keys.discard if len(last_change) > _REVISION_BYTES else keys.add
-            for key in blobs(decode(value), 1):  # the change with which a restore raises the revision has no key
-                apply(key)
+            key = leading_blob(value)
+            if key is None:  # the change with which a restore raises the revision has no key
+                continue
+            if len(last_change) > _REVISION_BYTES:
+                keys.discard(key)
+            else:
+                keys.add(key)
     except _UNREADABLE:
         return None
     return KeyCount(max(1, *(int.from_bytes(one[:8]) for one in (*revisions, last_change))), len(keys))

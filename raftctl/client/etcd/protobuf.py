@@ -74,6 +74,20 @@ def decode(data: bytes) -> Fields:
     return fields
 
 
+def leading_blob(data: bytes) -> bytes | None:
+    """Return the bytes of field 1 without decoding the rest, or None if the message begins with another field.
+
+    Raises:
+        ValueError: The field is truncated.
+    """
+    if not data or data[0] != 1 << 3 | _BYTES:
+        return None
+    size, at = _read_varint(data, 1)
+    if at + size > len(data):
+        raise ValueError("a protobuf message is cut short")
+    return data[at : at + size]
+
+
 def _read_varint(data: bytes, at: int) -> tuple[int, int]:
     """Return the number that begins at `at`, and the position after it."""
     value = 0

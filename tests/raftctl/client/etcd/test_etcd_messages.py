@@ -15,7 +15,7 @@ from raftctl.actions.etcd.snapshot import save
 from raftctl.client.etcd.alarms import alarms_of, node_and_code
 from raftctl.client.etcd.messages import Member, header_of, members_of, status_of
 from raftctl.client.etcd.numbering import Numbering
-from raftctl.client.etcd.protobuf import decode, encode
+from raftctl.client.etcd.protobuf import decode, encode, leading_blob
 from raftctl.errors import CtlError
 from tests.properties import examples
 
@@ -37,6 +37,15 @@ def test_damaged_replies_are_one_kind_of_error(data: bytes):
             read(data)
         except ValueError as error:
             assert "protobuf" in str(error)  # noqa: PT017 (most inputs are errors, some are messages)
+
+
+@settings(max_examples=examples(100))
+@given(st.binary(max_size=300), VALUES)
+def test_the_first_field_is_read_alone(key: bytes, other: int | bytes):
+    assert leading_blob(encode({1: key, 2: other})) == (key or None)
+    if key:
+        with pytest.raises(ValueError, match="cut short"):
+            leading_blob(encode({1: key})[:-1])
 
 
 def test_the_fields_of_a_status():
