@@ -69,7 +69,6 @@ COMPILED = (
     "raft_engine/runtime/busy_polling.py",
     "raft_engine/runtime/deadlines.py",
     "raft_engine/runtime/demand_meter.py",
-    "raft_engine/runtime/direct_log_worker.py",
     "raft_engine/runtime/dispatcher.py",
     "raft_engine/runtime/entry_cache.py",
     "raft_engine/runtime/loop.py",
@@ -82,15 +81,11 @@ COMPILED = (
     "raft_engine/service/write_queue.py",
     "raft_engine/storage/log/seal.py",
     "raft_engine/storage/log/state.py",
-    "raft_engine/storage/log/tail.py",
     "raft_engine/transport/codec.py",
     "raft_engine/transport/reporting.py",
     "raft_engine/types/counters.py",
     "raft_engine/types/entry_batches.py",
 )
-APPENDER = Extension("raft_engine.storage._appender", ["raft_engine/storage/_appender.c"])
-BLOCK_READER = Extension("raft_engine.kv._blocks", ["raft_engine/kv/_blocks.c"], libraries=["z"], optional=True)
-"""Left out where the headers of SQLite or zlib are missing."""
 MYPY_FLAGS = (
     "--config-file=",
     "--ignore-missing-imports",
@@ -136,7 +131,7 @@ def extensions() -> list[Extension]:
     )
     for extension in made:
         extension.extra_compile_args = [*extension.extra_compile_args, *COMPILER_FLAGS]
-    return [*made, APPENDER, BLOCK_READER]
+    return made
 
 
 class BuildExtensions(build_ext):

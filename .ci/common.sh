@@ -48,8 +48,8 @@ from_debian() {
 }
 
 install_tools() {
-    from_debian "make make" "git git" "curl curl" "jq jq" "gcc gcc" "/usr/include/zlib.h zlib1g-dev" \
-        "/usr/include/sqlite3ext.h libsqlite3-dev" "java default-jre-headless" "javac default-jdk-headless" "node nodejs" \
+    from_debian "make make" "git git" "curl curl" "jq jq" "gcc gcc" \
+        "java default-jre-headless" "javac default-jdk-headless" "node nodejs" \
         "strace strace" "zsh zsh" "mount mount" "nginx nginx-light" "haproxy haproxy" \
         "etcd etcd-server" "etcdctl etcd-client" "mkfs.ext4 e2fsprogs" "mkfs.xfs xfsprogs" \
         "mkfs.btrfs btrfs-progs" "shellcheck shellcheck" "systemd-analyze systemd" "groff groff-base"

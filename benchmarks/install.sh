@@ -11,8 +11,6 @@ makes_environments() {
 }
 
 missing=""
-[ -e /usr/include/sqlite3ext.h ] || missing="$missing libsqlite3-dev"
-[ -e /usr/include/zlib.h ] || missing="$missing zlib1g-dev"
 [ -e /usr/share/java/zookeeper.jar ] || missing="$missing zookeeper"
 for pair in strace:strace wrk:wrk h2load:nghttp2-client etcd:etcd-server etcdctl:etcd-client; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"

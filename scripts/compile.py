@@ -26,7 +26,7 @@ MARKER = COPY / f"built{SUFFIX}.txt"
 """
 LOG = COPY / "build.log"
 COPIED = ("raft_engine", "raftctl", "tests", "benchmarks", "completions", "deploy", "docs", "examples", "scripts", "spec")
-SOURCES = ("setup.py", "scripts/*.h", "raft_engine/**/*.py", "raft_engine/**/*.c")
+SOURCES = ("setup.py", "raft_engine/**/*.py")
 NEXT = "compiled, in .compiled/; next: make compiled-quick tests it, make release makes wheels in dist/"
 ENVIRONMENT = {**os.environ, "RAFT_ENGINE_COMPILED": "1"}
 

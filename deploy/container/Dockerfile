@@ -1,7 +1,7 @@
 # docker build -f deploy/container/Dockerfile -t raft-engine .
 FROM python:3.13-slim AS build
 # The engine is compiled as in a released wheel, with the C reader of the store. The build fails if it cannot be compiled.
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev libsqlite3-dev zlib1g-dev
+RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev
 COPY . /src
 RUN python -m venv /opt/raft && RAFT_ENGINE_COMPILED=1 /opt/raft/bin/pip install --no-cache-dir /src
 

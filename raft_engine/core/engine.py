@@ -145,15 +145,6 @@ class Engine:
         return 0 if self.state.leader is None else self.state.leader.unapplied_bytes
 
     @property
-    def needs_followers(self) -> bool:
-        """Whether this node leads, and cannot commit anything without an answer from another node."""
-        leader = self.state.leader
-        if leader is None:
-            return False
-        newest_voters = leader.voter_sets[-1]  # the old set of a joint configuration is ignored
-        return len(newest_voters) > 1
-
-    @property
     def leader_id(self) -> NodeId | None:
         return self.state.known_leader
 

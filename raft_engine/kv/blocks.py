@@ -29,7 +29,6 @@ Row = tuple[bytes, bytes, int]
 """A key, its value and its revision."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(tuple[int, list[Row]]).decode
 
 
 class Block(NamedTuple):
@@ -38,18 +37,6 @@ class Block(NamedTuple):
     data: bytes
     row_count: int
     last_key: bytes
-
-    def rows(self) -> list[Row]:
-        return _decode(memoryview(self.data)[LENGTH.size :])[1]
-
-    @property
-    def rows_data(self) -> memoryview:
-        """The encoded rows, without the header of their array. That header has one byte for up to
-        15 rows, and otherwise three bytes.
-        """
-        outer_bytes = 2  # the header of the outer array, and the tag
-        header_bytes = 1 if self.row_count < 16 else 3
-        return memoryview(self.data)[LENGTH.size + outer_bytes + header_bytes :]
 
 
 def framed(content: object) -> bytes:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from raft_engine.common.history_keys import HISTORY_PREFIX, is_history
 from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
@@ -28,14 +26,6 @@ class WithoutHistory:
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         rows, following = self._store.scan(prefix, self._start(prefix, after), limit)
         return _other_rows(rows), self._following(prefix, following)
-
-    def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
-        start = self._start(prefix, after)
-        page, following = self._store.scan_packed(prefix, start, limit)
-        may_have_records = start < _LAST_RECORD and (following is None or following >= HISTORY_PREFIX)
-        if may_have_records:  # the page may be encoded already, and other pages stay so
-            page = _other_rows(msgspec.msgpack.decode(msgspec.msgpack.encode(page), type=list[Row]))
-        return page, self._following(prefix, following)
 
     def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool) -> ExpiryPage:
         start = self._start(prefix, after)

@@ -219,12 +219,6 @@ class KeyValueStore(ABC):
             items.
         """
 
-    def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
-        """Like `scan`, but return about 4 MiB of rows. A subclass may return them already
-        encoded, so the caller may only pass them to a msgpack encoder.
-        """
-        return cut_to_page(*self.scan(prefix, after, limit))
-
     @abstractmethod
     def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool = False) -> ExpiryPage:
         """Like `scan`, but return about 4 MiB of rows, and also the ttls that they have in the same state.

@@ -50,7 +50,6 @@ from raft_engine.core.events import (
     TransferLeaderRequested,
 )
 from raft_engine.runtime.apply_worker import ApplyWorker
-from raft_engine.runtime.direct_log_worker import DirectLogWorker
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogCommand, LogWorker
@@ -106,7 +105,7 @@ class Dispatcher:
         transport: Transport,
         tickets: Tickets,
         cache: EntryCache,
-        log_worker: DirectLogWorker | LogWorker,
+        log_worker: LogWorker,
         apply_worker: ApplyWorker,
         threads: IoThreads,
         post: Callable[[Event], None],

@@ -14,12 +14,7 @@ A pass starts in one of two ways:
   always do so, because they must not wait.
 
 A queued pass lets the input of several callers gather into a batch. A *single caller*, which waits for each
-answer before it sends more, gains nothing from that. So its write saves turns of the event loop in two ways:
-
-- Its passes are made at once.
-- If the commit needs a follower, the leader's own append is *quiet*: the end of its sync does not wake the
-  loop. The follower's answer starts a pass anyway, and each pass first asks whether such a sync has ended.
-  Only `DirectLogWorker` can do this.
+answer before it sends more, gains nothing from that. So its passes are made at once, which saves turns of the event loop.
 
 An error in the core, the state machine or the disk ends the engine permanently: all waiting callers
 get an answer, and nothing is acknowledged afterwards.
@@ -63,7 +58,6 @@ from raft_engine.runtime.batching import Batching
 from raft_engine.runtime.busy_polling import BusyPolling
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.runtime.demand_meter import DemandMeter
-from raft_engine.runtime.direct_log_worker import DirectLogWorker, has_appender
 from raft_engine.runtime.dispatcher import Dispatcher
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.fatal_error import as_fatal, failure_alarm, needs_traceback
@@ -76,7 +70,6 @@ from raft_engine.runtime.tickets import NO_TICKET, Done, Tickets, WriteDone
 from raft_engine.runtime.waiting_writes import WaitingWrites
 from raft_engine.storage.disk_calls import calls_in
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine, WorksBeside
-from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.recovery_hints import name_node
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.transport.interface import Transport
@@ -187,7 +180,7 @@ class EngineLoop:
 
         # The workers and stores that carry out the commands.
         self._threads = IoThreads(self.fail)
-        self._log_worker = self._worker_for(log)
+        self._log_worker = LogWorker(log, self._flushed_in_thread, self._failed_in_thread)
         self.counters.log_syncs = self._log_worker.syncs
         cache = EntryCache(last_index)
         self.apply_worker = ApplyWorker(
@@ -219,14 +212,6 @@ class EngineLoop:
             counters=self.counters,
         )
         self.watch = MetricsWatch(self._metrics, self.home)
-
-    def _worker_for(self, log: LogStorage) -> DirectLogWorker | LogWorker:
-        if type(log) is SegmentLog and has_appender():
-            try:
-                return DirectLogWorker(log, self._flushed, self._failed_in_thread)
-            except OSError as error:  # `DirectLogWorker` needs a file descriptor
-                logger.warning("the log is written more slowly until the engine is restarted: %s", error)
-        return LogWorker(log, self._flushed_in_thread, self._failed_in_thread)
 
     def start(self) -> None:
         """Start the engine."""
@@ -316,9 +301,7 @@ class EngineLoop:
             return self.write(data, done)
         self._is_pass_pending = True  # the pass is made below, so `write` queues none
         ticket = self.write(data, done)
-        # A follower's answer wakes the loop anyway, so the append can then be quiet, which saves two turns.
-        commit_needs_follower = self._core is not None and self._core.needs_followers
-        self._run_pass(quiet_append=commit_needs_follower)
+        self._run_pass()
         return ticket
 
     def read(self, lease: bool, wait_ms: Millis, done: Done) -> Ticket:
@@ -469,20 +452,8 @@ class EngineLoop:
 
     # -- processing events -------------------------------------------------------------------------
 
-    def _run_pass(self, *, quiet_append: bool = False) -> None:
-        """Make one pass: handle the waiting events, and start the commands that they cause.
-
-        Args:
-            quiet_append: Whether the end of this pass's sync need not wake the loop. The `poll` at the start
-                of a later pass then finds it.
-        """
-        log_worker = self._log_worker
-        if isinstance(log_worker, DirectLogWorker):
-            # `poll` posts an event if an earlier quiet append has become durable. Mark this pass as pending
-            # first, so that the event does not start a second pass inside this one.
-            self._is_pass_pending = True
-            log_worker.poll()
-            log_worker.may_be_quiet = quiet_append
+    def _run_pass(self) -> None:
+        """Make one pass: handle the waiting events, and start the commands that they cause."""
         if self.is_over:
             return
         now = now_ms()
@@ -598,8 +569,6 @@ class EngineLoop:
         self._final_metrics = self._collect_final_metrics()
         self.is_over = True
         self._threads.abandon()
-        if isinstance(self._log_worker, DirectLogWorker):
-            self._log_worker.detach()
         self.apply_worker.abandon()
         if self._ticker is not None:
             self._ticker.stop()

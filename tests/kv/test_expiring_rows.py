@@ -80,7 +80,6 @@ def test_a_list_of_expiring_keys_reads_no_permanent_value(log, monkeypatch, limi
     read = []
     verify = tables.checked_item
     monkeypatch.setattr(tables, "checked_item", lambda key, *row: read.append(key) or verify(key, *row))
-    monkeypatch.setattr(listing, "library_path", lambda: None)
     after = b""
     while after is not None:
         after = log.store.scan_with_expiry(b"k", after, limit, only_expiring=True)[1]

@@ -36,7 +36,6 @@ READS = {
     "get": lambda log: log.store.get(b"key0321"),
     "list": lambda log: log.store.scan(b"", b"", 1000),
     "list with expiry": lambda log: log.store.scan_with_expiry(b"", b"", 1000),
-    "packed list": lambda log: log.store.scan_packed(b"", b"", 100_000),
     "snapshot": lambda log: list(log.store.snapshot()),
     "digest": lambda log: digest(log.store),
     "condition": lambda log: log.put(b"key0321", condition=Condition(absent=True)),

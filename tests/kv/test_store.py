@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 
-import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -385,21 +384,6 @@ def test_keys_counts_and_large_pages_agree_with_the_contents(stored, changes, pr
         store.count_with_prefix(prefix),
     )
     store.close()
-
-
-@pytest.mark.parametrize("changed", [None, b"k00000", b"k02500", b"z"])
-@pytest.mark.parametrize("count", [3015, 3016])
-def test_packed_pages_have_the_rows_of_the_store(log, count, changed):
-    log.store.apply([entry(1, encode_operations([Put(b"k%05d" % number, b"v") for number in range(count)]))])
-    if log.store.is_on_disk:
-        log.store.flush()
-    if changed is not None:
-        log.store.apply([entry(2, encode_operations([Put(changed, b"new"), Delete(b"k03000")]))])
-    found, after = [], b""
-    while after is not None:
-        rows, after = log.store.scan_packed(b"", after, 2000)
-        found += map(tuple, msgspec.msgpack.decode(msgspec.msgpack.encode(rows)))
-    assert log.store.scan(b"", b"", 5000)[0] == found
 
 
 def test_a_slow_hash_keeps_apply_off_the_event_loop(monkeypatch):

@@ -31,9 +31,6 @@ def late_imports(path: Path) -> Iterator[tuple[int, str, str]]:
 
 
 def exists(module: str, name: str) -> bool:
-    stub = ROOT.joinpath(*module.split(".")).with_suffix(".pyi")
-    if stub.exists():  # of a module in C
-        return any(getattr(node, "name", "") == name for node in ast.parse(stub.read_text("utf-8")).body)
     try:
         return hasattr(importlib.import_module(module), name) or importlib.util.find_spec(f"{module}.{name}") is not None
     except ModuleNotFoundError as error:

@@ -25,7 +25,6 @@ OF_OTHERS = {
     "raftctl/runbook/toml/format.py": "msgspec",
     "raft_engine/common/installer/settings.py": "check-config of any version, in which only temporary paths are replaced",
     "raft_engine/common/texts/text.py": "tomli",
-    "raft_engine/kv/sqlite/extension.py": "SQLite",
     "raft_engine/testing/sim/failure.py": "any failed assertion in a simulation, which users write too",
     "raft_engine/testing/sim/node.py": "any failed start in a simulation, to judge those that name the state machine",
 }

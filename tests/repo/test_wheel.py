@@ -33,4 +33,4 @@ def test_the_wheel_is_built_and_has_every_file_of_the_packages_and_of_deploy(tmp
         shipped = {name.rpartition("share/raftctl/")[2] for name in wheel.namelist()}
     wanted = {name for name in names if name.startswith(("raftctl/", "raft_engine/", "deploy/"))}
     # Manual pages are installed where `man` looks, and C sources are needed only for a build.
-    assert {name for name in wanted - shipped if not name.endswith((".1", ".c", ".h"))} == set()
+    assert {name for name in wanted - shipped if not name.endswith(".1")} == set()

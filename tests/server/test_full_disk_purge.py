@@ -15,7 +15,6 @@ from raft_engine.lifecycle import retries
 from raft_engine.lifecycle.full_disk_purge import purge_and_start
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.state_note import Note, read_note, write_note
-from raft_engine.storage.log.segment_log import SegmentLog
 from tests.polling import until
 from tests.server.node_files import Files, failing, running
 from tests.service.services import Services, node_of
@@ -49,7 +48,6 @@ class Application:
 async def unsnapshotted(tmp_path, monkeypatch):
     """A counter at 8, whose log has four segments. It does not start its engine again by itself."""
     monkeypatch.setattr(retries, "PAUSE_MIN_S", 3600)
-    monkeypatch.setattr(SegmentLog, "lend_tail", lambda _log: None)  # the compiled build would write from C
     monkeypatch.setattr("raft_engine.server.node.DataDir", partial(DataDir, segment_bytes=8192, prepare_ahead=False))
     services = Services(tmp_path, 1)
     await services.start()

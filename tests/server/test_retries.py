@@ -18,7 +18,6 @@ from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.node_config import load_node_config
 from raft_engine.storage.identity import Copied
-from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.log_id import LogId
 from tests.polling import until
@@ -32,7 +31,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     monkeypatch.setattr(retries, "PAUSE_MIN_S", 0.02)
-    monkeypatch.setattr(SegmentLog, "lend_tail", lambda _log: None)  # the compiled build would write from C
 
 
 @pytest.fixture

@@ -13,7 +13,6 @@ from raft_engine.diagnostics.log_writer import LogWriter
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.sqlite.database import Database
 from raft_engine.storage.files import Files
-from raft_engine.storage.log.segment_log import SegmentLog
 from tests.polling import until
 from tests.server.node_cluster import Cluster
 
@@ -28,7 +27,6 @@ def thawed():
 @pytest.fixture
 async def cluster(tmp_path, monkeypatch, thawed):
     monkeypatch.setattr("raft_engine.lifecycle.last_contact.EVERY_S", 0.5)
-    monkeypatch.setattr(SegmentLog, "lend_tail", lambda _log: None)  # a test cannot delay the calls of the C appender
     cluster = Cluster(tmp_path, 3, 86400, stall_timeout_ms=800, election_timeout_min_ms=800, election_timeout_max_ms=1200)
     await cluster.start()
     await until(lambda: all(node.cluster_id and node.raft and node.raft.current_leader for node in cluster.nodes.values()))

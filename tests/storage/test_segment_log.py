@@ -15,12 +15,15 @@ import pytest
 
 from raft_engine.errors import Damaged, NewerFormat, StorageError
 from raft_engine.storage.files import Files
+from raft_engine.storage.hard_state import Generations
 from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES
 from raft_engine.storage.log.seal import SEAL_BYTES
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, membership_entry, read, write
+from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.types.vote import Vote
 from tests.storage.logs import SEGMENT_BYTES, flip, open_log, overwrite, segments, vote
 
 
@@ -314,6 +317,23 @@ def test_the_spare_segment_is_prepared_beside_the_writer_and_used(tmp_path):
     assert len(segments(tmp_path)) > 4
     log.close()
     assert open_log(tmp_path).state().last == log_id(1, 399)
+
+
+def test_the_next_segment_is_prepared_before_the_active_one_is_full(tmp_path):
+    log = open_log(tmp_path, prepare_ahead=True)
+    write(log, [entry(1, 1, b"x" * (SEGMENT_BYTES // 2))])
+    log.close()
+    assert (len(segments(tmp_path)), (tmp_path / "log" / "spare").exists()) == (1, True)
+
+
+def test_an_entry_beyond_the_barrier_forbids_to_restore_the_retired_log(tmp_path):
+    log = open_log(tmp_path)
+    stored = log._hard_state
+    stored.save(HardState(Vote(1, 1, False), Recovery(log_id(1, 2), "wiped")), Generations("new", "old"))
+    for index, retired in ((1, "old"), (2, "old"), (3, "")):
+        write(log, [entry(1, index, b"x")])
+        assert retired == stored.generations.retired
+    log.close()
 
 
 def test_the_first_segment_is_prepared_before_there_is_an_entry(tmp_path):

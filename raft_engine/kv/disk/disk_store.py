@@ -540,9 +540,6 @@ class DiskStore(KeyValueStore, SendsFile):
         assert limit >= 1
         return self._read_span(prefix, after, lambda span: span.rows(limit))
 
-    def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
-        return self._read_span(prefix, after, lambda span: span.packed_rows(limit))
-
     def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool = False) -> ExpiryPage:
         return self._read_span(prefix, after, lambda span: span.rows_with_expiry(limit, only_expiring=only_expiring))
 

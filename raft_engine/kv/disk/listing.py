@@ -1,8 +1,7 @@
 """List keys in order at one moment, without blocking writers or reads of single keys.
 
 Changes that are not in the database yet are merged with its rows, which are read in one transaction
-on a separate connection. A long page is read in blocks of rows, for which the compiled build has an
-optional C extension (`extension.py`).
+on a separate connection.
 Source: sqlite.org/isolation.html.
 """
 
@@ -10,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain
 from pathlib import Path
 from typing import Final, cast
 
@@ -18,21 +16,16 @@ import apsw
 import msgspec
 
 from raft_engine.common.ttl_keys import RECORD_PREFIX
-from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Block, Row
+from raft_engine.kv.blocks import PAGE_BYTES, Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
 from raft_engine.kv.expiring_rows import ExpiryPage, KeyRange, page_with_expiry
 from raft_engine.kv.sqlite.database import Database, LookedUp
-from raft_engine.kv.sqlite.extension import library_path
-from raft_engine.kv.sqlite.tables import ROWS_PER_STATEMENT, read_blocks, read_meta, read_rows, rows_of, size_of
+from raft_engine.kv.sqlite.tables import ROWS_PER_STATEMENT, read_meta, read_rows, rows_of, size_of
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
 _BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 """Sorts after every possible key."""
-_LONG_PAGE_ROWS: Final = 2 * BLOCK_ROWS_MAX
-"""The smallest page that is read in blocks. For a shorter page, much of a block might be read in vain."""
-_ARRAY_32: Final = b"\xdd"
-"""The first byte of an array in msgpack whose length follows in four bytes."""
 _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 _KEYS_AMONG: Final = f"SELECT key FROM items WHERE key IN ({', '.join('?' * ROWS_PER_STATEMENT)})"  # noqa: S608 (placeholders only)
@@ -70,13 +63,7 @@ class Span(msgspec.Struct, frozen=True):
         """Return the first rows, and the key after which to continue. That key is None if there are
         no more rows.
         """
-        rows: Iterator[Row]
-        is_long_page = limit >= _LONG_PAGE_ROWS
-        if is_long_page and library_path() is not None:  # the extension reads a block with only one wait for the GIL
-            blocks = read_blocks(self.connection, self.path, self.start, self.end)
-            rows = chain.from_iterable(map(Block.rows, blocks))
-        else:
-            rows = read_rows(self.connection, self.path, self.start, self.end)
+        rows = read_rows(self.connection, self.path, self.start, self.end)
         if self.changes:
             rows = merged(rows, self.changes)
         page: list[Row] = []
@@ -115,38 +102,6 @@ class Span(msgspec.Struct, frozen=True):
             padding = [None] * (ROWS_PER_STATEMENT - len(some))  # NULL matches nothing
             absent.difference_update(key for (key,) in self.connection.execute(_KEYS_AMONG, [*some, *padding]))
         return absent
-
-    def packed_rows(self, limit: int) -> tuple[object, bytes | None]:
-        """Like `rows`, but for a reply in msgpack. Blocks without a change are not decoded, and the
-        page may be short.
-
-        The page consists of whole blocks, and ends before the first block that reaches a changed key. If no
-        block qualifies, the result is that of `rows`.
-        """
-        if limit < _LONG_PAGE_ROWS:
-            return self.rows(limit)
-        first_change = min(self.changes, default=self.end)
-        parts: list[memoryview] = []
-        row_count = 0
-        size = 0
-        last_key: bytes | None = None
-        has_more_blocks = False
-        for block in read_blocks(self.connection, self.path, self.start, self.end):
-            reaches_change = block.last_key >= first_change
-            is_page_full = row_count + block.row_count > limit or size >= PAGE_BYTES
-            if reaches_change or is_page_full:
-                has_more_blocks = True
-                break
-            parts.append(block.rows_data)
-            row_count += block.row_count
-            size += len(block.data)
-            last_key = block.last_key
-        if not row_count:
-            return self.rows(limit)
-        page = msgspec.Raw(b"".join([_ARRAY_32, row_count.to_bytes(4), *parts]))
-        if has_more_blocks or self.changes:  # all changes come after this page
-            return page, last_key
-        return page, None
 
     def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
         """Like `rows`, but read only the keys, from the index. Keys in the index have no CRC.

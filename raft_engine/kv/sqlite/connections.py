@@ -83,7 +83,6 @@ import apsw.sqlite_extra
 
 from raft_engine.common.system.cleanup import on_error
 from raft_engine.errors import Damaged, StorageFailed
-from raft_engine.kv.sqlite.extension import load_extension
 from raft_engine.storage.disk_space import disk_space
 from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE, SyncError, storage_failed
 from raft_engine.storage.recovery_hints import SERVE_STOPPED
@@ -183,7 +182,6 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
         connection.set_busy_timeout(BUSY_MS)
         connection.pragma("cache_size", -cache_kib)
         connection.pragma("temp_store", "MEMORY")  # the journal of a large statement would go to /var/tmp
-        load_extension(connection)
     return connection
 
 

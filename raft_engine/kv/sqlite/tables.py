@@ -49,7 +49,6 @@ from raft_engine.kv.sqlite.connections import (
     raise_translated,
     require_checksums,
 )
-from raft_engine.kv.sqlite.extension import read_block
 from raft_engine.kv.views import Item, Remembered
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -117,29 +116,21 @@ class Numbered(msgspec.Struct, frozen=True, gc=False):
     known: Remembered
 
 
-def read_blocks(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Block]:
-    """Yield the verified keys from `start` up to, but not including, `end`, in order.
-
-    The connection must be in a transaction. The SQLite extension reads whole blocks. If it is missing, or meets a
-    row that is altered or out of order, the remaining rows are read in Python, which also reports the damage.
+def read_blocks(connection: apsw.Connection, path: Path) -> Iterator[Block]:
+    """Yield all keys in order, verified. The connection must be in a transaction.
 
     Raises:
         Damaged: The stored data is corrupt.
         StorageFailed: The disk failed.
     """
     try:
-        while (block := read_block(connection, start, end)) is not None:
-            if not block.row_count:  # no keys are left
-                return
-            yield block
-            start = block.last_key + b"\0"  # the smallest possible key after this block
-        yield from pack_blocks(read_rows(connection, path, start, end))
+        yield from pack_blocks(read_rows(connection, path))
     except ERRORS as error:
         raise_translated(error, "reading the state machine", path)
 
 
 def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Row]:
-    """Yield the rows of `read_blocks` one by one.
+    """Yield the verified keys from `start` up to, but not including, `end`, in order.
 
     Raises:
         Damaged: A row is altered or out of order.

@@ -15,7 +15,7 @@ from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.expiry import AgeClock
 from raft_engine.kv.listing import Listing, WithoutHistory, listing_of
-from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.store import KeyValueStore, cut_to_page
 from raft_engine.kv.usage import STEP_KEYS, usage_page
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
@@ -251,7 +251,7 @@ def packed_page(
             body["expiring"] = [{"key": key, **fields} for key, fields in expiring.items()]
             body["limited"] = is_limited
         elif content == b"rows":
-            body["rows"], body["next"] = listing.scan_packed(prefix, after, limit)
+            body["rows"], body["next"] = cut_to_page(*listing.scan(prefix, after, limit))
         else:  # b"revisions"
             rows, body["next"] = listing.scan(prefix, after, limit)
             body["rows"] = [(key, b"", revision) for key, _, revision in rows]

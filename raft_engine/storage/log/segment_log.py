@@ -37,7 +37,6 @@ Source: dissertation 11.7.3; etcd `server/storage/wal`; fsyncgate (2018); format
 from __future__ import annotations
 
 import logging
-import os
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -51,7 +50,7 @@ import msgspec
 
 from raft_engine.errors import RaftError, StorageFailed
 from raft_engine.storage.disk_calls import DiskCall
-from raft_engine.storage.files import Files, SyncError, disk_errors, storage_failed, unlink_if_present
+from raft_engine.storage.files import Files, disk_errors, storage_failed, unlink_if_present
 from raft_engine.storage.hard_state import HardStateFile
 from raft_engine.storage.interface import LogState
 from raft_engine.storage.log.checks import (
@@ -92,7 +91,6 @@ from raft_engine.storage.log.removal import SegmentRemoval, remove_segment
 from raft_engine.storage.log.seal import checksums_of
 from raft_engine.storage.log.spare_segment import SpareSegment
 from raft_engine.storage.log.state import Segment
-from raft_engine.storage.log.tail import Tail
 from raft_engine.storage.log.verification import Verification, is_unchanged
 from raft_engine.storage.two_slots import TwoSlots
 from raft_engine.types.entry import Entry
@@ -200,8 +198,6 @@ class SegmentLog:
         self._owes_seal = False
         """Whether the last durable record has no seal after it yet."""
         self._last = BEFORE_LOG
-        self._lent_tail: Tail | None = None
-        """The end of the log while `lend_tail` has lent it out. Meanwhile its `last` takes the place of `_last`."""
         self._outline = Outline(LogIndex(0))
         """The leaders and memberships of the whole log. The active segment has its own outline, for its index file."""
         with disk_errors("opening the log", self.directory):
@@ -214,9 +210,7 @@ class SegmentLog:
     # --- reading ----------------------------------------------------------------------------------
 
     def state(self) -> LogState:
-        lent = self._lent_tail
-        last = self._last if lent is None else lent.last
-        return LogState(self._marks.purged, last, tuple(self._outline.runs), tuple(self._outline.memberships))
+        return LogState(self._marks.purged, self._last, tuple(self._outline.runs), tuple(self._outline.memberships))
 
     def sizes(self) -> tuple[tuple[int, int], ...]:
         return tuple((segment.last_index, segment.end) for segment in self._segments if segment.count)
@@ -304,43 +298,6 @@ class SegmentLog:
             self._last = written[-1].log_id
             entries = entries[count:]
         self._prepare_spare_if_due()
-
-    def lend_tail(self) -> Tail | None:
-        """Let the caller write to the active segment directly, or return None if that is not possible now.
-
-        `runtime/direct_log_worker` borrows the tail, so that entries which only continue the last term
-        skip the other work of `append` (see `tail`).
-
-        Call this right after `sync`. The next call must be `append_lent`, which takes the tail back.
-        """
-        is_real_disk = type(self._files) is Files  # the tail would bypass a simulated disk
-        has_entry_to_follow = self._outline.runs and self._segments[-1].count > 0
-        may_undo_wipe = self._hard_state.generations.retired  # the tail would skip `forbid_restore`
-        if is_real_disk and has_entry_to_follow and not may_undo_wipe:
-            fill_limit = self._prepare_spare_if_due()  # the tail stops where the spare becomes due, or the file ends
-            self._lent_tail = Tail(self._segments[-1], self._last, fill_limit, self._reader.lock)
-        return self._lent_tail  # still None if nothing was lent
-
-    @_fail_stop
-    def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
-        """Let the borrower of the tail do its appends, and then take the tail back.
-
-        The log's writing thread stays in `serve` for the whole loan, and makes the disk calls for the borrower.
-
-        Args:
-            serve: Writes, syncs and seals each append through the lent tail. It returns None on success,
-                and otherwise the name of the failed step and its errno.
-        """
-        if (failure := serve()) is not None:
-            step, errno = failure
-            error_class = SyncError if step == "sync" else OSError
-            raise storage_failed(error_class(errno, os.strerror(errno)), f"log {step}", self.directory)
-        if self._lent_tail is not None:
-            # The tail has added no new leader or membership, so only the end of the log has moved.
-            self._lent_tail.note_durable()
-            self._last = self._lent_tail.last
-            self._outline.upto = self._segments[-1].outline.upto = self._last.index
-            self._lent_tail = None
 
     @_fail_stop
     def truncate(self, after: LogIndex) -> None:
@@ -543,23 +500,15 @@ class SegmentLog:
             segment.add(offsets[:count], offsets[count])
         return count
 
-    def _prepare_spare_if_due(self) -> int:
-        """Prepare the next segment if the active one is full enough. A log that stays small never needs one.
-
-        Returns:
-            The offset at which a lent tail must stop and leave the work to `append`. That is where the
-            spare becomes due or, past that point, the end of the file.
-        """
+    def _prepare_spare_if_due(self) -> None:
+        """Prepare the next segment if the active one is full enough. A log that stays small never needs one."""
         active = self._segments[-1]
         early_offset = active.size // 4
         late_offset = active.size - early_offset
         # If `free_space` has dropped the spare, the next write should not take that space again.
         due_offset = late_offset if self._spare.is_dropped else early_offset
-        if active.end <= due_offset:
-            return due_offset
-        if self._prepare_ahead:
+        if active.end > due_offset and self._prepare_ahead:
             self._spare.prepare()
-        return active.size
 
     def _reactivate(self, segment: Segment) -> None:
         """Reopen a full segment for writing. The later segments are about to be removed."""
