@@ -29,7 +29,7 @@ PACKAGE = str(Path(raft_engine.__file__).parent)
 LOADS = {
     "fast path, all three nodes": (puts(64, BEARER), (PACKAGE,)),
     "general path, the HTTP endpoint alone": (
-        puts(1, BEARER + b"X-Request-Id: 1\r\n"),
+        puts(1, BEARER + b"Sec-Fetch-Site: none\r\n"),
         (f"{PACKAGE}/management", f"{PACKAGE}/store_access"),
     ),
 }

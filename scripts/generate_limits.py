@@ -111,7 +111,7 @@ LIMITS: Final = {
         ("unused connection", f"{connection.KEEP_ALIVE_S} s", "The node closes the connection."),
         (
             "request line and headers",
-            f"{size(parser.HEADER_BYTES_MAX)}, and {parser.HEADER_COUNT_MAX} headers",
+            f"{size(parser.HEADER_BYTES_MAX)}, and {request_response.HEADER_COUNT_MAX} headers",
             "The request gets status 431.",
         ),
         ("request bodies in flight", f"{size(admission.BODIES_BYTES_MAX)} together", _REFUSED),

@@ -12,6 +12,7 @@ import pytest
 from raft_engine.kv.fingerprints import fingerprint_of
 from raft_engine.management import revocation
 from raft_engine.management.authentication import FREE_GUESSES, REMEMBERED_S
+from raft_engine.management.protocol.request_response import HEADER_COUNT_MAX, USED_HEADERS
 from raft_engine.management.routes.calls import routes
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.class_calls import call
@@ -158,6 +159,55 @@ async def test_any_series_of_requests_and_revocations_has_the_same_effects(both,
     assert fast_statuses[401] == fast_statuses[403] == 0
 
 
+UNUSED_NAMES = ["traceparent", "X-Request-Id", "Content-Encoding", "Keep-Alive", "TE", "X_Raft_Node", "Hosts", "Hos", "!#|~"]
+UNUSED_VALUES = ["", " ", "1", "gzip", "\ta b\t", "\xe4\xff", "Origin: x"]
+BROKEN_LINES = [
+    " folded",
+    "\tA: b",
+    "A",
+    ": b",
+    "A : b",
+    "\xe4: b",
+    "A: \0",
+    "A: \x7f",
+    "A: b\r",
+    "A: b\nOrigin: x",
+    "A: b\rB: c",
+]
+USED_VALUES = ["1", "2", "x", "close", "chunked", "100-continue", "cross-site", "upgrade", "multipart/mixed"]
+
+
+def draw_unused_lines(chance):
+    return [f"{chance.choice(UNUSED_NAMES)}:{chance.choice(UNUSED_VALUES)}" for _ in range(chance.randrange(4))]
+
+
+async def test_other_headers_have_the_same_effect_on_both_paths(both):
+    chance = random.Random(0)
+    fast, parsed = both
+
+    async def is_fast_with(*lines):
+        lines = [*draw_unused_lines(chance), *lines, *draw_unused_lines(chance)]
+        sent = request_of(f"{chance.choice(list(QUERIES))} shop/a", *lines), certificate_of("write")
+        assert await fast.ask(*sent) == await parsed.ask(*sent), sent
+        return fast.was_fast
+
+    for _ in range(40):
+        assert await is_fast_with()
+    for line in BROKEN_LINES:
+        assert not await is_fast_with(line)
+    for name in sorted(USED_HEADERS):
+        for value in USED_VALUES:
+            spelt = "".join(chance.choice([letter, letter.upper()]) for letter in name.decode())
+            await is_fast_with(f"{spelt}: {value}")
+    assert await fast.traces() == await parsed.traces()
+
+
+@pytest.mark.parametrize(("count", "status"), [(HEADER_COUNT_MAX, 200), (HEADER_COUNT_MAX + 1, 431)])
+async def test_unused_headers_count_towards_the_limit_on_both_paths(both, count, status):
+    request = request_of("PUT shop/a", *["A: b"] * (count - 2))
+    assert [await one.status(request, certificate_of("write")) for one in both] == [status] * 2
+
+
 RELEASED = [
     ("write", "PUT shop/a", []),
     ("write", "PUT shop/a", ['If-Match: "300"']),
@@ -194,7 +244,7 @@ RECORDED = [
 async def test_a_retry_on_the_fast_path_has_the_released_command_and_is_a_duplicate(fast, sent, recorded, by):
     name, start, lines = sent
     lines = [*lines, "Idempotency-Key: once", BEHIND, *[f"Authorization: Bearer {name}"] * (by == "token")]
-    await fast.ask(request_of(start, *lines, "X-Anything: 1"), certificate_of(name))
+    await fast.ask(request_of(start, *lines, "Sec-Fetch-Site: none"), certificate_of(name))
     assert not fast.was_fast
     assert b'"duplicate":true' in await fast.ask(request_of(start, *lines), certificate_of(name))
     assert fast.was_fast

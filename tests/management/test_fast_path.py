@@ -131,7 +131,7 @@ def test_the_beginning_of_a_request_is_not_whole(lane, length):
         PUT.replace(b"\r\n\r\n", b"\r\nExpect: 100-continue\r\n\r\n"),
         PUT.replace(b"\r\n\r\n", b"\r\nIf-Match: *\r\n\r\n"),
         PUT.replace(b"\r\n\r\n", b"\r\nIdempotency-Key: a\r\nidempotency-key: a\r\n\r\n"),
-        PUT.replace(b"\r\n\r\n", b"\r\nX-Other: a\r\n\r\n"),
+        PUT.replace(b"\r\n\r\n", b"\r\nX-Other: a\r\n folded\r\n\r\n"),
         PUT.replace(b"\r\n\r\n", b"\r\nAccept: \x00\r\n\r\n"),
         GET.replace(b"\r\n\r\n", b"\r\nContent-Length: 1\r\n\r\nx"),
         GET.replace(b"\r\n\r\n", b"\r\nIf-None-Match: 1\r\n\r\n"),
@@ -188,8 +188,18 @@ def test_a_request_for_another_cluster_goes_the_long_way(node, lane):
 def test_as_many_header_blocks_are_remembered_as_there_may_be(lane, monkeypatch):
     monkeypatch.setattr(fast_heads, "HEADS_MAX", 3)
     for number in range(10):
-        assert lane.find(GET.replace(b"\r\n\r\n", b"\r\nUser-Agent: %d\r\n\r\n" % number), 0) is not None
-        assert max(len(lane._heads.recent), len(lane._heads._constant)) <= 3
+        for _ in range(fast_heads.SAMPLED_EVERY + 1):
+            assert lane.find(GET.replace(b"\r\n\r\n", b"\r\nContent-Type: a/%d\r\n\r\n" % number), 0) is not None
+        assert max(len(lane._heads.recent), len(lane._heads._used), len(lane._heads._constant)) <= 3
+
+
+def test_a_new_request_id_in_each_request_displaces_no_other_client(lane):
+    steady = GET.replace(b"\r\n\r\n", b"\r\nUser-Agent: steady\r\n\r\n")
+    for number in range(2 * fast_heads.HEADS_MAX):
+        assert lane.find(GET.replace(b"\r\n\r\n", b"\r\nX-Request-Id: %d\r\n\r\n" % number), 0) is not None
+        assert lane.find(steady, 0) is not None
+    assert len(lane._heads._used) == 1
+    assert b"steady" in b"".join(list(lane._heads.recent)[:2])
 
 
 @pytest.mark.parametrize(

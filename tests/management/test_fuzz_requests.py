@@ -11,6 +11,7 @@ from raft_engine.kv.commands import decode_command
 from raft_engine.management.http.fast_path import INCOMPLETE
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import (
+    USED_HEADERS,
     parse_count,
     parse_duration,
     parse_text,
@@ -83,7 +84,7 @@ def test_the_short_way_takes_only_what_the_long_way_reads_the_same(lane):
         command = found.command and decode_command(found.command)
         assert parsed.body == (command.operations[0].value if command else b"")
         assert dict(parsed.headers).get(b"idempotency-key") == (command and command.idempotency_key)
-        names = [name for name, _ in parsed.headers]
+        names = [name for name, _ in parsed.headers if name in USED_HEADERS]
         assert len(names) == len(set(names))
 
     assert fuzz(Target("fast request", REQUESTS, read, ()), 0, INPUTS) == INPUTS

@@ -92,7 +92,15 @@ def any_request(chance: random.Random) -> bytes:
     key = chance.choice([b"a", b"b", b"a", b"b", b"a%2Fb", b"%zz", b"k" * 1024, b"k" * 1025, b"raftctl/x"])
     queries = [b"?consistency=stale", b"?consistency=lease", b"?", b"&x=1"]
     target = key + b"".join(chance.choices(queries, [4, 4, 1, 1], k=chance.choice([0, 0, 0, 1, 1, 2])))
-    usual = [b"", b"Accept: */*\r\n", b"X-Other: 1\r\n", b"Origin: x\r\n", b"Host: b\r\n", b"X-Raft-Cluster: d\r\n"]
+    usual = [
+        b"",
+        b"Accept: */*\r\n",
+        b"X-Other: 1\r\n",
+        b"Range: x\r\n",
+        b"Origin: x\r\n",
+        b"Host: b\r\n",
+        b"X-Raft-Cluster: d\r\n",
+    ]
     long = [b"User-Agent: %b\r\n" % (b"u" * size) for size in (8100, 8200, 31_000, 33_000, 50_000)]
     headers = chance.choices([*usual, *long, b"A: b\r\n" * 101], [150, 10, 10, 2, 2, 2, 2, 2, 2, 1, 1, 1])[0]
     if chance.random() < 0.6:
@@ -126,7 +134,7 @@ async def test_input_without_end_is_refused_as_it_arrives(endpoint, name, step):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("request_", [get(b"a"), get(b"a?consistency=stale"), get(b"a", b"X-Other: 1\r\n")])
+@pytest.mark.parametrize("request_", [get(b"a"), get(b"a?consistency=stale"), get(b"a", b"Sec-Fetch-Site: none\r\n")])
 async def test_replies_are_made_only_as_fast_as_they_are_read(endpoint, request_):
     await endpoint.talk([put(b"a", b"v" * 20_000)], ["PUT"])
     client = Client(endpoint.server)
@@ -175,7 +183,7 @@ async def test_a_reply_that_waits_behind_an_unread_one_is_counted(endpoint, monk
     monkeypatch.setattr(admission, "UNSENT_BYTES_MAX", 600_000)
     await endpoint.talk([put(b"a", b"v" * 200_000)], ["PUT"])
     client = Client(endpoint.server)
-    client.connection.data_received(get(b"a", b"X-Other: 1\r\n") * 2)
+    client.connection.data_received(get(b"a", b"Sec-Fetch-Site: none\r\n") * 2)
     await until(lambda: client.is_closed)
     client.connection.connection_lost(None)
 

@@ -36,7 +36,7 @@ from tests.management.wire import read_reply, until
 
 PUT = b"PUT /v1/kv/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n%b\r\nv"
 GET = b"GET /v1/kv/k HTTP/1.1\r\nhost: localhost\r\n\r\n"
-ACCEPT_ALL = b"x-anything: 1\r\n"
+FOR_THE_PARSER = b"sec-fetch-site: none\r\n"
 """Sends the request to the parser instead of the fast path."""
 
 
@@ -80,7 +80,7 @@ async def ask(connection, request: bytes) -> int:
     return (await read_reply(reader)).status
 
 
-@pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
+@pytest.mark.parametrize("header", [b"", FOR_THE_PARSER], ids=["fast path", "parser"])
 async def test_the_load_is_counted_under_the_name_of_each_certificate(endpoint, header):
     for name in ("writer", "reader", "stranger"):
         connection = await endpoint.connect(name)
@@ -91,7 +91,7 @@ async def test_the_load_is_counted_under_the_name_of_each_certificate(endpoint, 
     assert {name: (load.reads, load.writes) for name, load in loads.items()} == {"writer": (1, 1), "reader": (1, 0)}
 
 
-@pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
+@pytest.mark.parametrize("header", [b"", FOR_THE_PARSER], ids=["fast path", "parser"])
 @pytest.mark.parametrize(
     ("name", "statuses"), [("writer", (200, 200)), ("reader", (403, 404)), ("stranger", (401, 401)), (None, (401, 401))]
 )
@@ -102,7 +102,7 @@ async def test_the_certificate_decides_where_there_is_no_token(endpoint, name, s
     connection[1].close()
 
 
-@pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
+@pytest.mark.parametrize("header", [b"", FOR_THE_PARSER], ids=["fast path", "parser"])
 @pytest.mark.parametrize(
     ("host", "status"),
     [
@@ -309,7 +309,7 @@ async def test_a_stream_ends_with_the_access_of_its_certificate(endpoint, author
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
+@pytest.mark.parametrize("header", [b"", FOR_THE_PARSER], ids=["fast path", "parser"])
 @pytest.mark.parametrize(("mode", "scheme"), [("require", "https"), ("allow", "http")])
 async def test_a_node_that_requires_tls_sends_no_client_to_plaintext(endpoint, authority, header, mode, scheme):
     endpoint.node.tls.use(load_tls(settings_of(authority, mode=mode), 1))

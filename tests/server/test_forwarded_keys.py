@@ -25,7 +25,7 @@ from tests.polling import DEADLINE_S, until
 from tests.server.node_cluster import Cluster, hand_over, operations, put, verdict
 
 pytestmark = pytest.mark.slow
-BOTH_PATHS = pytest.mark.parametrize("headers", [{}, {"x-anything": "1"}], ids=["fast path", "parser"])
+BOTH_PATHS = pytest.mark.parametrize("headers", [{}, {"sec-fetch-site": "none"}], ids=["fast path", "parser"])
 
 
 @pytest.fixture

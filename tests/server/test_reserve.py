@@ -114,7 +114,7 @@ async def test_only_new_ttls_need_the_allowance(started):
     assert verdict(await cluster.ask("DELETE", 2, "/v1/kv/k")) == OK
 
 
-@pytest.mark.parametrize("headers", [{}, {"x-anything": "1"}], ids=["fast path", "parser"])
+@pytest.mark.parametrize("headers", [{}, {"sec-fetch-site": "none"}], ids=["fast path", "parser"])
 async def test_a_remembered_key_gets_its_first_result_from_a_new_leader(started, headers):
     cluster = await started()
     key = {"idempotency-key": "a", **headers}

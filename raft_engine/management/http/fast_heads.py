@@ -1,13 +1,15 @@
 """Parses the header blocks of the fast path, and remembers the results.
 
-A block begins each of its lines with CRLF, and has none at its end. Some headers vary between the requests of one
-application: the length, the address behind a proxy, the Idempotency-Key and the conditions. Their lines are cut out,
-and the constant rest is parsed only once.
+A block begins each of its lines with CRLF, and has none at its end. Headers that have no effect are dropped first,
+because a proxy gives some of them a new value in each request. Some of the other headers vary too: the length, the
+address behind a proxy, the Idempotency-Key and the conditions. Their lines are cut out, and the constant rest is parsed
+only once.
 """
 
 from __future__ import annotations
 
 import re
+from itertools import groupby
 from typing import Final, TypeVar
 
 import msgspec
@@ -21,6 +23,8 @@ from raft_engine.management.protocol.conditions import read_preconditions
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.proxies import client_address
 from raft_engine.management.protocol.request_response import (
+    HEADER_COUNT_MAX,
+    USED_HEADERS,
     Fields,
     HeaderList,
     admit_origin,
@@ -31,10 +35,33 @@ from raft_engine.transport.credentials import NodeTls
 
 HEADS_MAX = 512
 """The number of header blocks that each cache keeps; a client uses one or two."""
+SAMPLED_EVERY: Final = 61
+"""Of the blocks with dropped headers, one in so many is remembered whole.
+
+A block that a client repeats is soon among them, and blocks that never come again take little room. The number is a
+prime, so that clients which take turns are all sampled.
+"""
 FORWARDED_BYTES_MAX: Final = 256
 """A longer X-Forwarded-For goes to the parser, so that the remembered addresses take little memory."""
 _LENGTH_DIGITS_MAX: Final = len(str(VALUE_BYTES_MAX))
 
+_NAME: Final = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
+
+
+def _any_of(names: list[bytes]) -> bytes:
+    """Return a pattern for these sorted names in any case. Grouping them by their first letter makes it faster."""
+    return b"|".join(
+        [
+            b"[%b%b](?i:%b)" % (first, first.upper(), b"|".join([name[1:] for name in group]))
+            for first, group in groupby(names, lambda name: name[:1])
+        ]
+    )
+
+
+_replace_unused: Final = re.compile(
+    rb"\r\n(?!(?:%b):)%b:[\t\x20-\x7e\x80-\xff]*(?=\r\n|\Z)" % (_any_of(sorted(USED_HEADERS)), _NAME)
+).sub
+"""Replaces the whole, well-formed lines of headers that have no effect."""
 _split_at_varying: Final = re.compile(
     rb"\r\n((?i:content-length|x-forwarded-for|idempotency-key|if-match|if-none-match)):[ ]?"
     rb"([\x21-\x7e][\x20-\x7e]*)(?<! )(?=\r\n|\Z)"
@@ -43,25 +70,10 @@ _split_at_varying: Final = re.compile(
 
 A malformed line stays in the constant rest, and sends the request to the parser from there.
 """
-_HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ ]?([\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)")
+_HEADER: Final = re.compile(rb"(%b):[ ]?([\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)" % _NAME)
 """A header line. The groups are the name, and a value of printable ASCII that neither begins nor ends with a space."""
-_FAST_HEADERS: Final = {
-    b"host",
-    b"content-type",
-    b"authorization",
-    b"user-agent",
-    b"accept",
-    b"accept-encoding",
-    b"accept-language",
-    b"connection",
-    b"upgrade",
-    b"http2-settings",
-    b"sec-fetch-mode",
-    b"x-raft-cluster",
-}
-"""The constant headers that a fast request may have. Headers that have no effect here are ignored, and so
-is every Upgrade header (RFC 9110 7.8).
-"""
+_FAST_HEADERS: Final = {b"host", b"content-type", b"authorization", b"connection", b"upgrade", b"x-raft-cluster"}
+"""The constant `USED_HEADERS` that a fast request may have. Every Upgrade is ignored (RFC 9110 7.8)."""
 _CONNECTION_OPTIONS: Final = {b"keep-alive", b"upgrade", b"http2-settings"}
 """The accepted values of the Connection header."""
 
@@ -115,6 +127,9 @@ class Heads:
     def __init__(self, security: Security) -> None:
         self.security = security
         self.recent: dict[bytes, Head] = {}
+        self._used: dict[bytes, Head] = {}
+        """Like `recent`, for blocks without their unused headers."""
+        self._until_sample = 0
         self._constant: dict[bytes, Head] = {}
         self._addresses: dict[tuple[str, bytes], str] = {}
         self._certified: dict[str, dict[str, object]] = {}
@@ -122,6 +137,19 @@ class Heads:
 
     def read(self, block: bytes, tls: NodeTls) -> Head | None:
         """Return the parsed header block, or None if the block does not suit the fast path."""
+        if block.count(b"\n") > HEADER_COUNT_MAX:
+            return None
+        used: bytes = _replace_unused(b"", block)
+        head = self._used.get(used)
+        if head is None:
+            return self._parse(used, tls)
+        self._until_sample -= 1
+        if self._until_sample <= 0:
+            self._until_sample = SAMPLED_EVERY
+            _keep(self.recent, block, head, HEADS_MAX)
+        return head
+
+    def _parse(self, block: bytes, tls: NodeTls) -> Head | None:
         parts: list[bytes] = _split_at_varying(block)
         constant = b"".join(parts[::3])
         shared = self._constant.get(constant)
@@ -138,7 +166,7 @@ class Heads:
             varying[name] = parts[at + 1]
         head = self._with_varying(shared, varying)
         if head is not None and head.repeat_key is None and b"if-match" not in varying:
-            _keep(self.recent, block, head, HEADS_MAX)
+            _keep(self._used, block, head, HEADS_MAX)
         return head
 
     def _with_varying(self, head: Head, varying: dict[bytes, bytes]) -> Head | None:
@@ -212,7 +240,7 @@ def _rights_of(token: Token | None) -> dict[str, object]:
 def _fast_headers(block: bytes) -> HeaderList | None:
     """Return the headers of a block, or None if one of them needs the parser."""
     values: dict[bytes, bytes] = {}
-    for line in reversed(block.split(b"\r\n")[1:]):  # an unknown header is most likely at the end
+    for line in block.split(b"\r\n")[1:]:
         match = _HEADER.fullmatch(line)
         if match is None:
             return None

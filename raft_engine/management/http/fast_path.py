@@ -12,8 +12,8 @@ could disagree with the first parser, or with a proxy.
 paths equal:
 
 - The fast path accepts only unambiguous requests: one form of the request line, a declared length,
-  and known headers that occur once. All other requests go unchanged to the
-  parser and the application, which also produce every refusal.
+  and well-formed headers that it handles or that neither path uses (`USED_HEADERS`). All other requests
+  go unchanged to the parser and the application, which also produce every refusal.
 - Replies are sent in the order of the requests. A request with another method, or a request for the
   parser, waits until all earlier requests are answered. So does a write after one that may be
   forwarded, because a second attempt could let a later write overtake it.

@@ -26,14 +26,13 @@ from raft_engine.management.authentication import Trust
 from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.http.response_cycle import Cycle
 from raft_engine.management.protocol.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
-from raft_engine.management.protocol.request_response import HeaderList
+from raft_engine.management.protocol.request_response import HEADER_COUNT_MAX, USED_HEADERS, HeaderList
 from raft_engine.management.request_state import STATE_KEY, RequestState
 
 HEADER_BYTES_MAX: Final = 32 * 1024
 """The size limit of a request's head. It is twice what nginx and Apache accept for a request line
 and a field. A key of 1,024 bytes fits with every byte escaped.
 """
-HEADER_COUNT_MAX: Final = 100
 _BYTES_WITHOUT_PROGRESS_MAX: Final = HEADER_BYTES_MAX + 1024
 """`HEADER_BYTES_MAX` plus space for separators. This limit applies to input that httptools collects
 or skips without reporting it.
@@ -88,6 +87,7 @@ class ParsingConnection(HttpToolsProtocol):
         self.trust = Trust()
         self.presence = Presence()
         self._is_in_headers = False
+        self._header_count = 0
         self._header_bytes = 0
         self._bytes_since_progress = 0
         """The bytes parsed since the end of the last head, piece of a body, or request."""
@@ -190,7 +190,7 @@ class ParsingConnection(HttpToolsProtocol):
         self.begun = self.loop.time()
         self.idle_from = NEVER
         self.is_parsing = self._is_in_headers = True
-        self._header_bytes = self._body_bytes = self._body_bytes_at_renewal = 0
+        self._header_count = self._header_bytes = self._body_bytes = self._body_bytes_at_renewal = 0
         super().on_message_begin()
 
     def on_url(self, url: bytes) -> None:
@@ -201,9 +201,11 @@ class ParsingConnection(HttpToolsProtocol):
         self._count_toward_header_limit(len(name) + len(value))
         if not self._is_in_headers:
             return  # a trailer of a chunked body must not count as a header (RFC 9110 6.5.1)
-        if len(self.headers) >= HEADER_COUNT_MAX:
+        self._header_count += 1
+        if self._header_count > HEADER_COUNT_MAX:
             self._abort_parsing(ProblemError("headers_too_large", f"more than {HEADER_COUNT_MAX} headers"))
-        super().on_header(name, value)
+        if name.lower() in USED_HEADERS:
+            super().on_header(name, value)
 
     def _count_toward_header_limit(self, count: int) -> None:
         self._header_bytes += count

@@ -35,6 +35,7 @@ _log: Final = logging.getLogger("raft_engine.management.exchange")
 
 JSON: Final = b"application/json"
 EVENT_STREAM: Final = b"text/event-stream"
+HEADER_COUNT_MAX: Final = 100
 JSON_BODY_BYTES_MAX: Final = 1024 * 1024
 WAIT_S_MAX: Final = 600.0
 """The longest time that a request may wait."""
@@ -102,6 +103,11 @@ class Fields(msgspec.Struct):
 
 
 _FIELD_OF: Final = {name.replace("_", "-").encode(): name for name in Fields.__struct_fields__}
+USED_HEADERS: Final = frozenset({*_FIELD_OF, b"connection", b"proxy-connection"})
+"""The names of all headers that have an effect: those of `Fields`, and two that only httptools reads.
+
+The parser and the fast path both drop every other header, so no code can come to rely on one.
+"""
 
 
 def read_fields(headers: HeaderList) -> Fields:
