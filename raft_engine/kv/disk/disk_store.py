@@ -39,6 +39,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 from raft_engine.common.system.durable import blocks_read
+from raft_engine.common.ttl_keys import RECORD_PREFIX
 from raft_engine.errors import Damaged, Panicked, RaftError, Stopped, StorageFailed
 from raft_engine.kv import scan_revisions
 from raft_engine.kv.commands import Command, Result, WireOperation
@@ -49,13 +50,14 @@ from raft_engine.kv.disk.conversion import Converted, convert_if_unchecked
 from raft_engine.kv.disk.disk_view import DiskView
 from raft_engine.kv.disk.file_transfer import COPY_SUFFIX, HeldDatabase
 from raft_engine.kv.disk.layer_writer import WRITE_AFTER_S, Contents, LayerWriter, changes_that_fit
-from raft_engine.kv.disk.listing import Layers, Span, changes_from, counts_after, open_span
+from raft_engine.kv.disk.listing import Span, counts_after, open_span
 from raft_engine.kv.disk.open_views import OpenViews
 from raft_engine.kv.disk.rebuild_source import RebuildSource
 from raft_engine.kv.disk.received_file import ReceivedFile
 from raft_engine.kv.disk.reserved_file import ReservedFile
 from raft_engine.kv.disk.salvage import salvage
 from raft_engine.kv.disk.state_files import BUILDING_NAME, StateFiles, numbered_files
+from raft_engine.kv.disk.waiting_changes import WaitingChanges
 from raft_engine.kv.expiring_rows import ExpiryPage
 from raft_engine.kv.fingerprints import IS_HASH_SLOW
 from raft_engine.kv.plain_puts import keys_to_look_up, update_items
@@ -541,7 +543,9 @@ class DiskStore(KeyValueStore, SendsFile):
         return self._read_span(prefix, after, lambda span: span.rows(limit))
 
     def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool = False) -> ExpiryPage:
-        return self._read_span(prefix, after, lambda span: span.rows_with_expiry(limit, only_expiring=only_expiring))
+        return self._read_span(
+            prefix, after, lambda span: span.rows_with_expiry(limit, only_expiring=only_expiring), RECORD_PREFIX
+        )
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         return self._read_span(prefix, after, lambda span: span.keys(limit))
@@ -552,30 +556,34 @@ class DiskStore(KeyValueStore, SendsFile):
     def count_with_prefix(self, prefix: bytes, after: bytes = b"") -> int:
         return self._read_span(prefix, after, Span.count)
 
-    def _read_span(self, prefix: bytes, after: bytes, read: Callable[[Span], T]) -> T:
+    def _read_span(self, prefix: bytes, after: bytes, read: Callable[[Span], T], *other_prefixes: bytes) -> T:
         """Call `read` with the stored keys that begin with `prefix` and follow `after`, and their waiting changes.
 
         The changes are collected first and override the database, so they must not be older than it. Suppose
         that they have k=1 from entry 10, and the writing thread then commits k=2 from entry 11. The read would
         show k=1 beside the other keys of entry 11. So the read starts over if the database is ahead of the
         changes, as it does if a restore replaces the database.
+
+        Args:
+            other_prefixes: Further keys whose changes `read` needs.
         """
         start = max(prefix, after + b"\0")  # appending a zero byte gives the smallest key that follows `after`
         while True:
             self._writer.check_open()
+            if prefix:
+                self._writer.now.layers[0].order.update()  # so that little is left to sort while writes wait
             is_between_batches = scan_revisions.are_collected() and self._gate.acquire(timeout=_BATCH_WAIT_S)
             try:
                 changes_upto = self.last_applied  # read before the layers, so that they reach at least this entry
                 contents = self._writer.now
-                layers = _waiting_layers(contents)
+                waiting = _waiting_changes(contents, prefix, *other_prefixes)
             finally:
                 if is_between_batches:
                     self._gate.release()
-            changes = changes_from(layers, start, prefix)
             try:
                 with (
                     self.known_damage.recording(),
-                    open_span(contents.database, start, prefix, changes, layers) as (stored_upto, span),
+                    open_span(contents.database, start, prefix, waiting) as (stored_upto, span),
                 ):
                     if stored_upto > changes_upto:
                         continue  # a commit has overtaken the collected changes
@@ -605,7 +613,7 @@ class DiskStore(KeyValueStore, SendsFile):
             change_count = sum(len(layer.items) for layer in contents.layers)
             if change_count == 0 or change_count > COUNTED_ITEMS_MAX or self._writer.is_closed:
                 return _stored_counts(contents.database)
-            changes = changes_from(_waiting_layers(contents), start=b"", prefix=b"")
+            changes = _waiting_changes(contents, b"").merged()
             try:
                 stored_upto, key_count, data_bytes = counts_after(contents.database, changes)
             except Closed:
@@ -764,11 +772,8 @@ def _stored_counts(database: Database) -> _Counts:
     return _Counts(database.meta.key_count, database.meta.data_bytes)
 
 
-def _waiting_layers(contents: Contents) -> Layers:
-    """Return the changes in the layers at this moment, newest first."""
-    newest, *frozen = contents.layers
-    # The newest layer may be changed concurrently. Copying it is atomic, as its keys are plain bytes.
-    return [newest.items.copy(), *(layer.items for layer in frozen)]
+def _waiting_changes(contents: Contents, *prefixes: bytes) -> WaitingChanges:
+    return WaitingChanges([(layer.items, layer.order) for layer in contents.layers], prefixes)
 
 
 def build_first(directory: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> int:

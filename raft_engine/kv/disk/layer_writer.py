@@ -39,6 +39,7 @@ from raft_engine.errors import Panicked, RaftError, Stopped
 from raft_engine.kv.disk.disk_view import DiskView, open_view
 from raft_engine.kv.disk.open_views import OpenViews
 from raft_engine.kv.disk.state_files import StateFiles
+from raft_engine.kv.disk.waiting_changes import KeyOrder
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.read_cache import ReadCache
 from raft_engine.kv.sqlite.database import VACUUM_PAGES, Database
@@ -87,11 +88,23 @@ class Layer:
     changed.
     """
 
-    __slots__ = ("applied", "failure", "items", "jobs", "remembered", "size_bytes", "views", "window", "window_changes")
+    __slots__ = (
+        "applied",
+        "failure",
+        "items",
+        "jobs",
+        "order",
+        "remembered",
+        "size_bytes",
+        "views",
+        "window",
+        "window_changes",
+    )
 
     def __init__(self) -> None:
         self.items: dict[bytes, Item | None] = {}
         """The changed items by key. None means that the key was deleted."""
+        self.order = KeyOrder(self.items)
         self.remembered: dict[bytes, Numbered] = {}
         """The results of the commands that have an idempotency key, by that key."""
         self.window_changes = 0

@@ -8,7 +8,8 @@ Source: sqlite.org/isolation.html.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Final, cast
 
@@ -17,15 +18,13 @@ import msgspec
 
 from raft_engine.common.ttl_keys import RECORD_PREFIX
 from raft_engine.kv.blocks import PAGE_BYTES, Row
-from raft_engine.kv.commands import KEY_BYTES_MAX
+from raft_engine.kv.disk.waiting_changes import BEYOND_KEYS, Changes, WaitingChanges
 from raft_engine.kv.expiring_rows import ExpiryPage, KeyRange, page_with_expiry
 from raft_engine.kv.sqlite.database import Database, LookedUp
 from raft_engine.kv.sqlite.tables import ROWS_PER_STATEMENT, read_meta, read_rows, rows_of, size_of
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
-_BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
-"""Sorts after every possible key."""
 _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 _KEYS_AMONG: Final = f"SELECT key FROM items WHERE key IN ({', '.join('?' * ROWS_PER_STATEMENT)})"  # noqa: S608 (placeholders only)
@@ -34,30 +33,32 @@ _JOINED_SIZES: Final = """SELECT group_concat(hex(key), ' '), group_concat(size,
     SELECT key, ifnull(length(key) + length(value), 0) AS size FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?)"""
 """SQLite takes the length of a value from the header of its row, and so skips the further pages of a large value."""
 
-Layers = Sequence[Mapping[bytes, Item | None]]
 _BatchSize = tuple[int, int]
 """How many keys of a batch the database has, and the bytes of those keys and their values."""
 
 
-class Span(msgspec.Struct, frozen=True):
+class Span(msgspec.Struct, frozen=True, dict=True):
     """The keys that begin with `prefix`, from `start` on, as one read transaction sees them.
 
     Attributes:
-        changes: The changes to these keys that the database may still lack. None means that the key was deleted.
-        layers: The changes to all keys, newest first, from which `changes` were taken.
+        waiting: The changes that the database may still lack.
     """
 
     connection: apsw.Connection
     path: Path
     start: bytes
     prefix: bytes
-    changes: Mapping[bytes, Item | None]
-    layers: Layers
+    waiting: WaitingChanges
+
+    @cached_property
+    def changes(self) -> Changes:
+        """The waiting changes to the keys of the span."""
+        return self.waiting.between(self.start, self.end)
 
     @property
     def end(self) -> bytes:
         """The exclusive upper bound of the span. It sorts directly after all keys with the prefix."""
-        return self.prefix + _BEYOND_KEYS
+        return self.prefix + BEYOND_KEYS
 
     def rows(self, limit: int) -> tuple[list[Row], bytes | None]:
         """Return the first rows, and the key after which to continue. That key is None if there are
@@ -78,8 +79,7 @@ class Span(msgspec.Struct, frozen=True):
 
     def rows_with_expiry(self, limit: int, *, only_expiring: bool) -> ExpiryPage:
         """Like `rows`, but also return the ttls of the rows."""
-        changed_records = changes_from(self.layers, RECORD_PREFIX, RECORD_PREFIX)
-        records = msgspec.structs.replace(self, start=RECORD_PREFIX, prefix=RECORD_PREFIX, changes=changed_records)
+        records = msgspec.structs.replace(self, start=RECORD_PREFIX, prefix=RECORD_PREFIX)
         return page_with_expiry(self.as_range(), records.as_range(), limit, only_expiring=only_expiring)
 
     def as_range(self) -> KeyRange:
@@ -95,8 +95,9 @@ class Span(msgspec.Struct, frozen=True):
 
     def find_absent(self, keys: Sequence[bytes]) -> set[bytes]:
         """Return those keys of this span that do not exist. Only the index is read."""
-        absent = {key for key in keys if self.changes.get(key) is None}
-        unchanged = sorted(absent - self.changes.keys())
+        changes = self.waiting.merged()
+        absent = {key for key in keys if changes.get(key) is None}
+        unchanged = sorted(absent - changes.keys())
         for at in range(0, len(unchanged), ROWS_PER_STATEMENT):
             some = unchanged[at : at + ROWS_PER_STATEMENT]
             padding = [None] * (ROWS_PER_STATEMENT - len(some))  # NULL matches nothing
@@ -119,7 +120,7 @@ class Span(msgspec.Struct, frozen=True):
         has_more_stored = len(stored) > limit
         keys = stored[:limit]
         page_end = keys[-1] if has_more_stored else self.end
-        page_changes = {key: item for key, item in self.changes.items() if key <= page_end}
+        page_changes = self.waiting.between(self.start, page_end + b"\0")
         if page_changes:
             unchanged = [key for key in keys if key not in page_changes]
             written = [key for key, item in page_changes.items() if item is not None]
@@ -156,10 +157,10 @@ class Span(msgspec.Struct, frozen=True):
         if joined_keys is not None:
             sizes.update(zip(map(bytes.fromhex, joined_keys.split(" ")), map(int, joined_sizes.split(" ")), strict=True))
         following = max(sizes) if len(sizes) == limit else None
-        for key, item in self.changes.items():
+        for key, item in self.waiting.between(self.start, self.end if following is None else following + b"\0").items():
             if item is None:
                 sizes.pop(key, None)
-            elif following is None or key <= following:
+            else:
                 sizes[key] = len(key) + len(item[0])
         keys = sorted(sizes)
         if len(keys) > limit:  # new keys have overfilled the page
@@ -179,7 +180,7 @@ def _stored_sizes(connection: apsw.Connection, keys: Sequence[bytes]) -> list[_B
     return [size_of(connection, keys[at : at + ROWS_PER_STATEMENT]) for at in range(0, len(keys), ROWS_PER_STATEMENT)]
 
 
-def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[_BatchSize]) -> tuple[int, int]:
+def _growth(changes: Changes, stored_sizes: Sequence[_BatchSize]) -> tuple[int, int]:
     """Return by how many keys and bytes `changes` enlarge the database, which may already contain some of them.
 
     Every stored row of a changed key is subtracted, and every new row is added. So a change that is stored
@@ -195,9 +196,7 @@ def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[_BatchS
 
 
 @contextlib.contextmanager
-def open_span(
-    database: Database, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None], layers: Layers
-) -> Iterator[tuple[LogId, Span]]:
+def open_span(database: Database, start: bytes, prefix: bytes, waiting: WaitingChanges) -> Iterator[tuple[LogId, Span]]:
     """Yield the last entry in the database and a span of its keys, both from the same moment.
 
     Raises:
@@ -206,10 +205,10 @@ def open_span(
         Closed: The database is closed.
     """
     with database.list_reader.transaction() as connection:
-        yield read_meta(connection, database.path).applied, Span(connection, database.path, start, prefix, changes, layers)
+        yield read_meta(connection, database.path).applied, Span(connection, database.path, start, prefix, waiting)
 
 
-def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
+def counts_after(database: Database, changes: Changes) -> tuple[LogId, int, int]:
     """Return the last entry in the database, and the number and size of the keys after `changes`.
 
     Every status of a node needs these numbers, and a runbook asks ten times a second. So a changed
@@ -228,7 +227,7 @@ def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tu
     return meta.applied, meta.key_count + added_keys, meta.data_bytes + added_bytes
 
 
-def _reusable_lookup(previous: LookedUp, applied: LogId, changes: Mapping[bytes, Item | None]) -> LookedUp:
+def _reusable_lookup(previous: LookedUp, applied: LogId, changes: Changes) -> LookedUp:
     """Return the previous lookup if its sizes still hold, and otherwise an empty one.
 
     A commit makes the sizes out of date. They are also useless if one of their keys is not among the
@@ -239,15 +238,7 @@ def _reusable_lookup(previous: LookedUp, applied: LogId, changes: Mapping[bytes,
     return LookedUp(applied=None, keys=set(), sizes=[])
 
 
-def changes_from(layers: Layers, start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
-    """Return the changes in `layers` (newest first) to the keys from `start` on that begin with `prefix`."""
-    changes: dict[bytes, Item | None] = {}
-    for layer in reversed(layers):
-        changes.update({key: item for key, item in layer.items() if key >= start and key.startswith(prefix)})
-    return changes
-
-
-def merged(rows: Iterator[Row], changes: Mapping[bytes, Item | None]) -> Iterator[Row]:
+def merged(rows: Iterator[Row], changes: Changes) -> Iterator[Row]:
     """Yield rows and changes in order. A change replaces the row of its key; a deletion (None)
     removes it.
     """

@@ -14,7 +14,7 @@ from raft_engine.kv import scan_revisions
 from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.expiry import AgeClock
-from raft_engine.kv.listing import Listing, WithoutHistory, listing_of
+from raft_engine.kv.listing import Listing, listing_of
 from raft_engine.kv.store import KeyValueStore, cut_to_page
 from raft_engine.kv.usage import STEP_KEYS, usage_page
 from raft_engine.management.control import NodeControl
@@ -32,8 +32,6 @@ LIST_BYTES_MAX: Final = 4 * 1024 * 1024
 """A page ends earlier if its keys and values exceed this size."""
 PACKED: Final = (b"rows", b"revisions", b"keys", b"sizes", b"count", b"usage")
 """What a page in msgpack may hold: whole rows, rows without values, keys, keys with sizes, their number, or sums by prefix."""
-_LARGE_PAGE_KEYS: Final = 2000
-"""A page of this size has room for other keys beside the records of the history."""
 
 
 TtlFields = dict[str, int]
@@ -195,27 +193,6 @@ def page(
     return schema.KeyValueList(items, *key_as_text(following))
 
 
-class _InOneScan(WithoutHistory):
-    """Keeps a page exact although writes come between its scans, unless a look ahead has skipped the records.
-
-    A large first page reads through the records instead, so that a short listing is always a single scan.
-    """
-
-    def __init__(self, store: KeyValueStore, limit: int) -> None:
-        super().__init__(store)
-        self._is_large = limit >= _LARGE_PAGE_KEYS
-
-    def _start(self, prefix: bytes, after: bytes) -> bytes:
-        if self._is_large and not after:
-            return after
-        with scan_revisions.collecting() as revisions:
-            start = super()._start(prefix, after)
-        if start != after:
-            for revision in revisions:
-                scan_revisions.note(revision)
-        return start
-
-
 def packed_page(
     store: KeyValueStore,
     content: bytes,
@@ -235,7 +212,7 @@ def packed_page(
     """
     pacer = Pacer()
     applied = store.last_applied
-    listing = store if listing_of(store, prefix) is store else _InOneScan(store, limit)
+    listing = listing_of(store, prefix)
     body: dict[str, object] = {"applied": applied.index}
     with scan_revisions.collecting() as revisions:
         if content == b"count":

@@ -443,16 +443,16 @@ def test_entries_are_applied_and_keys_read_while_a_list_is_made(open_store, monk
 
 def test_a_list_begins_again_when_the_database_went_on_before_it_was_read(open_store, monkeypatch):
     store = filled(open_store(), 10)
-    pick = disk_store.changes_from
+    pick = disk_store.WaitingChanges
 
-    def changes_from(*arguments):
+    def overtaken(*arguments):
         changes = pick(*arguments)
         if store.last_applied.index < 13:
             store.apply([nth(store.last_applied.index + 1)])
             store.flush()
         return changes
 
-    monkeypatch.setattr(disk_store, "changes_from", changes_from)
+    monkeypatch.setattr(disk_store, "WaitingChanges", overtaken)
     items, _ = store.scan(b"", b"", 1000)
     assert contents(state_after(13)) == {key: (value, revision) for key, value, revision in items}
 
