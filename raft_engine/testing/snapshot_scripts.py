@@ -11,6 +11,7 @@ if everything so far must be durable once it has returned.
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
@@ -21,7 +22,7 @@ import msgspec
 
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import SnapshotStorage
-from raft_engine.storage.memory import MemorySnapshots
+from raft_engine.storage.snapshot_format import encode_snapshot, new_snapshot_id
 from raft_engine.storage.stored_snapshot import StoredSnapshot
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
 from raft_engine.testing.storage_cases.given import Opened, log_id, stored
@@ -154,9 +155,9 @@ def shipped(view: SnapshotView) -> tuple[SnapshotMeta, bytes]:
     """Return a snapshot as a leader sends it."""
     assert view.last_log_id is not None
     assert view.membership is not None
-    leader = MemorySnapshots()
-    meta = leader.build(view.last_log_id, view.membership, view.chunks)
-    return meta, leader.read_chunk(meta, 0, meta.size_bytes)
+    meta = SnapshotMeta(view.last_log_id, view.membership, new_snapshot_id(view.last_log_id, secrets.randbits(32)))
+    data = b"".join(encode_snapshot(meta, view.chunks))
+    return msgspec.structs.replace(meta, size_bytes=len(data)), data
 
 
 def _newer(made: SnapshotView, before: SnapshotView) -> Sequence[SnapshotView]:

@@ -22,7 +22,7 @@ from raft_engine.errors import (
     TermMismatch,
     WaitTimeout,
 )
-from raft_engine.storage.memory import MemoryLog, MemorySnapshots
+from raft_engine.storage.memory import MemoryLog
 from raft_engine.transport.local import LocalTransport
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.log_id import BEFORE_LOG
@@ -30,6 +30,7 @@ from raft_engine.types.messages import Message
 from raft_engine.types.metrics import RuntimeFlags, ServerState
 from raft_engine.types.outcomes import Expectation, RefusalCode
 from tests.runtime.cluster import Cluster, Words, addresses, peer, transfer
+from tests.storage.memory_snapshots import MemorySnapshots
 
 
 async def join(cluster: Cluster, node_id: int) -> None:

@@ -25,7 +25,6 @@ from raft_engine.management.protocol.access import Security
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.disk_usage import DiskUsage
 from raft_engine.storage.directory.retired import Retired
-from raft_engine.storage.memory import MemorySnapshots
 from raft_engine.store_access.room import Space
 from raft_engine.store_access.store_reads import CountsReader
 from raft_engine.transport.credentials import NodeTls
@@ -45,6 +44,7 @@ from raft_engine.types.outcomes import (
     WriteOutcome,
 )
 from raft_engine.types.vote import Vote
+from tests.storage.memory_snapshots import MemorySnapshots
 
 INCARNATION = Incarnation("1" * 32)
 PEERS = {NodeId(n): Incarnation(str(n) * 32) for n in (1, 2, 3)}

@@ -11,7 +11,7 @@ from typing import Any
 from raft_engine.api.raft import Raft
 from raft_engine.config import Config
 from raft_engine.storage.interface import LogStorage, StateMachine
-from raft_engine.storage.memory import MemoryLog, MemorySnapshots
+from raft_engine.storage.memory import MemoryLog
 from raft_engine.transport.local import LocalNetwork, LocalTransport
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import Incarnation, LogIndex, NodeId, PeerId, Term
@@ -19,6 +19,7 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import NodeAddress, encode_membership, uniform
 from raft_engine.types.metrics import RaftMetrics, ReplicationState, ServerState
 from raft_engine.types.outcomes import TriggerOutcome
+from tests.storage.memory_snapshots import MemorySnapshots
 
 CONFIG = Config(election_timeout_min_ms=400, election_timeout_max_ms=800, heartbeat_interval_ms=40)
 """Longer than a busy machine keeps a process waiting: a change of leaders that no test asked for

@@ -8,12 +8,13 @@ import pytest
 from raft_engine.config import Config
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.storage.interface import LogStorage
-from raft_engine.storage.memory import MemoryLog, MemorySnapshots
+from raft_engine.storage.memory import MemoryLog
 from raft_engine.transport.local import LocalNetwork, LocalTransport
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.membership import StoredMembership
 from tests.runtime.cluster import CONFIG, Cluster, Words, peer
 from tests.runtime.scripted import Scene, ScriptedEngine
+from tests.storage.memory_snapshots import MemorySnapshots
 
 
 @pytest.fixture

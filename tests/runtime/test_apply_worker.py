@@ -13,7 +13,7 @@ from raft_engine.runtime import apply_worker
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.storage.interface import NeedsThread
-from raft_engine.storage.memory import MemoryLog, MemorySnapshots
+from raft_engine.storage.memory import MemoryLog
 from raft_engine.types.ids import IoId, LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
@@ -23,6 +23,7 @@ from raft_engine.types.snapshot import SnapshotMeta
 from raft_engine.types.vote import Vote
 from tests.runtime.cluster import Words, first_entry, peer, word
 from tests.runtime.scripted import HandThreads
+from tests.storage.memory_snapshots import MemorySnapshots
 
 FIRST = first_entry([1, 2, 3])
 

@@ -26,7 +26,7 @@ from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogWorker
 from raft_engine.runtime.tickets import Tickets
-from raft_engine.storage.memory import MemoryLog, MemorySnapshots
+from raft_engine.storage.memory import MemoryLog
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -34,6 +34,7 @@ from raft_engine.types.membership import StoredMembership
 from raft_engine.types.messages import AppendRequest, AppendResponse, ReadIndexResponse
 from raft_engine.types.vote import Vote
 from tests.runtime.cluster import Words, log_id, peer
+from tests.storage.memory_snapshots import MemorySnapshots
 
 MINE = Vote(1, 1, committed=True)
 TARGET = peer(2)

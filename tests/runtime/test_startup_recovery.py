@@ -9,12 +9,13 @@ import pytest
 from raft_engine.errors import Damaged
 from raft_engine.runtime.startup_recovery import membership_at, restore_node
 from raft_engine.storage.log.segment_log import SegmentLog
-from raft_engine.storage.memory import MemoryLog, MemorySnapshots
+from raft_engine.storage.memory import MemoryLog
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
 from tests.runtime.cluster import Words, first_entry, word
+from tests.storage.memory_snapshots import MemorySnapshots
 
 FIRST = first_entry([1, 2, 3])
 FIRST_MEMBERSHIP = StoredMembership(FIRST.log_id, decode_membership(FIRST.data))

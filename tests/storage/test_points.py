@@ -11,7 +11,6 @@ from raft_engine.errors import Damaged, SnapshotDeferred, StorageError, StorageF
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.durable_points import Points
 from raft_engine.runtime.startup_recovery import restore_node
-from raft_engine.storage.memory import MemorySnapshots
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.crash_points import DATA, QUICK, explore
 from raft_engine.testing.sim.disk import SimDisk, SimFiles
@@ -20,6 +19,7 @@ from raft_engine.testing.storage_cases.given import log_id, stored
 from raft_engine.types.messages import SnapshotChunk
 from raft_engine.types.vote import Vote
 from tests.campaigns.point_scripts import POINT_SCRIPTS, POINT_SUBJECT, StartedNode, restart, snapshot, write
+from tests.storage.memory_snapshots import MemorySnapshots
 
 
 def node_after(*calls) -> StartedNode:

@@ -18,7 +18,7 @@ from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.interface import LogStorage, SnapshotStorage
 from raft_engine.storage.log.segment_log import SegmentLog
-from raft_engine.storage.memory import MemoryLog, MemorySnapshots
+from raft_engine.storage.memory import MemoryLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.storage_cases.snapshots import check_a_snapshot_goes_from_one_store_to_another
 from raft_engine.testing.storage_suite import (
@@ -33,6 +33,7 @@ from raft_engine.testing.storage_suite import (
 )
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.log_id import LogId
+from tests.storage.memory_snapshots import MemorySnapshots
 
 
 def in_memory(store: LogStorage | SnapshotStorage) -> Callable[[], LogStorage | SnapshotStorage]:
