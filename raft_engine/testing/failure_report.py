@@ -20,7 +20,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import textwrap
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
@@ -30,7 +30,6 @@ from raft_engine.core.commands import Command
 from raft_engine.testing.minimising import Minimised, Runner, Schedule, failure_of, minimise
 from raft_engine.testing.sim import event_text
 from raft_engine.testing.sim.failure import SimulationFailed
-from raft_engine.testing.sim.faults import AllBut
 from raft_engine.testing.sim.node import Notice, SimNode
 from raft_engine.testing.sim.sequence_chart import ROWS, WIDTH, Recorder, chart
 from raft_engine.types.ids import NodeId
@@ -146,58 +145,6 @@ def explain(
     picture = chart(recorder, nodes, small.failure.happened, WIDTH) if nodes else "no node was recorded"
     command_line = command(small.schedule, small.failure) if command is not None else ""
     return FailureReport(schedule, failure, small, picture, code_version(), command_line)
-
-
-def selection(schedule: Schedule, failure: SimulationFailed) -> str:
-    """Return the options that select exactly the faults of `schedule`.
-
-    That is `--without`, unless the schedule itself names the faults to keep (`AllBut`) and `--only` is shorter.
-    """
-    left_out = numbers(failure.left_out)
-    kept = numbers(failure.serials)
-    if not failure.left_out:
-        return ""
-    if isinstance(schedule.without, AllBut) and len(kept) < len(left_out):
-        return f"--only {kept or 'none'}"
-    return f"--without {left_out}"
-
-
-def numbers(serials: Iterable[int]) -> str:
-    """Return serials as `3,7,10..12`."""
-    ranges: list[range] = []
-    for serial in sorted(set(serials)):
-        if ranges and ranges[-1].stop == serial:
-            ranges[-1] = range(ranges[-1].start, serial + 1)
-        else:
-            ranges.append(range(serial, serial + 1))
-    return ",".join(str(part[0]) if len(part) == 1 else f"{part[0]}..{part[-1]}" for part in ranges)
-
-
-def parse_numbers(text: str) -> frozenset[int]:
-    """Return the serials that `numbers` wrote.
-
-    Raises:
-        ValueError: The text has another format.
-    """
-    if text == "none":
-        return frozenset()
-    serials: set[int] = set()
-    for part in text.split(","):
-        serials.update(parse_range(part))
-    return frozenset(serials)
-
-
-def parse_range(text: str) -> range:
-    """Return the numbers that `A..B` (both inclusive) or a single number names.
-
-    Raises:
-        ValueError: The text has another format, or B is less than A.
-    """
-    first, _, last = text.partition("..")
-    named = range(int(first), int(last or first) + 1)
-    if not named:
-        raise ValueError(f"the range {text} is empty; write the smaller number first")
-    return named
 
 
 def code_version() -> str:

@@ -13,9 +13,9 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
-from raft_engine.testing.sim.linearizability import History
 from tests.acceptance.cluster import wait_until
 from tests.acceptance.haproxy import PAGE, SNI_FROM_HOST, haproxy, prepare_nodes
+from tests.testing.history import History
 
 pytestmark = pytest.mark.full
 CLIENTS = 6

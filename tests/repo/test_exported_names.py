@@ -41,9 +41,6 @@ RELEASED = {
     "raft_engine.types.hard_state": "HardState",
     "raft_engine.types.membership": "StoredMembership decode_membership",
     "raft_engine.types.snapshot": "SnapshotMeta",
-    # Only their docstrings describe these, but the tests of an application may use them.
-    "raft_engine.testing.sim.disk": "crash_states power_losses",
-    "raft_engine.testing.sim.linearizability": "History",
 }
 
 

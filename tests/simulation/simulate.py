@@ -28,7 +28,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import count
 
-from raft_engine.testing.failure_report import BUDGET_S, explain, parse_numbers, parse_range, selection
+from raft_engine.testing.failure_report import BUDGET_S, explain
 from raft_engine.testing.minimising import Runner, Schedule
 from raft_engine.testing.sim.failure import SimulationFailed
 from raft_engine.testing.sim.faults import AllBut
@@ -38,6 +38,7 @@ from raft_engine.testing.sim.sequence_chart import ROWS
 from raft_engine.testing.simulator import Simulation
 from tests.simulation.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
 from tests.simulation.fault_profile import FAULT_PROFILES, simulate
+from tests.simulation.serials import parse_numbers, parse_range, selection
 
 _PROGRAM = "python -m tests.simulation.simulate"
 _PROGRESS_EVERY_S = 10

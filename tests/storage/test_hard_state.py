@@ -10,7 +10,7 @@ from raft_engine.errors import Damaged
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import REASON_CHARACTERS_MAX, HardStateFile, read_hard_state
 from raft_engine.storage.two_slots import SLOT_BYTES, VALUE_BYTES_MAX, Slot, TwoSlots, encode_slot
-from raft_engine.testing.sim.disk import SimDisk, SimFiles, power_losses
+from raft_engine.testing.sim.disk import SimDisk, SimFiles, losses
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
@@ -133,9 +133,9 @@ def test_a_killed_process_leaves_one_durable_copy_that_the_next_one_does_not_wri
     slots = opened()
     promise = slots.value
     slots.write(b"?" * 1000)
-    for what, after in power_losses(disk):
-        found = TwoSlots(SimFiles(after), path, b"RAFTTEST", b"").value
-        assert found in {promise, b"?" * 1000}, what
+    for loss in losses(disk):
+        found = TwoSlots(SimFiles(loss.disk()), path, b"RAFTTEST", b"").value
+        assert found in {promise, b"?" * 1000}, loss.what
 
 
 def test_inspection_changes_nothing_and_reports_whether_both_copies_are_intact(tmp_path):

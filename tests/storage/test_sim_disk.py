@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.sim.disk import SimDisk, SimFiles, _survivors, crash_states, losses
+from raft_engine.testing.sim.disk import SimDisk, SimFiles, _survivors, losses
 
 A, B = Path("/a"), Path("/b")
 
@@ -91,11 +91,11 @@ def test_a_file_is_locked_by_one_process():
 
 
 def test_a_rename_without_a_sync_before_it_may_name_an_empty_file():
-    disk = SimDisk(record=True)
+    disk = SimDisk()
     files = SimFiles(disk)
     written(files, A, b"data")
     files.rename(A, B)
-    found = {tuple(state.image()) for _, _, state in crash_states(disk.journal)}
+    found = {tuple(loss.disk().image()) for loss in losses(disk)}
     assert (("/b", b""),) in found
     assert (("/b", b"data"),) in found
     assert (("/a", b"data"),) in found
@@ -103,12 +103,12 @@ def test_a_rename_without_a_sync_before_it_may_name_an_empty_file():
 
 
 def test_a_write_is_torn_at_every_sector():
-    disk = SimDisk(record=True)
+    disk = SimDisk()
     files = SimFiles(disk)
     descriptor = files.open(A, create=True)
     files.fsync_dir(Path("/"))
     files.pwrite(descriptor, b"x" * 1600, 100)
-    found = {state.content(A) for done, _, state in crash_states(disk.journal) if done == len(disk.journal)}
+    found = {loss.disk().content(A) for loss in losses(disk)}
     heads = {bytes(100) + b"x" * (sector - 100) for sector in (512, 1024, 1536)}
     tails = {bytes(sector) + b"x" * (1700 - sector) for sector in (512, 1024, 1536)}
     assert found == {b"", bytes(1700), bytes(100) + b"x" * 1600, *heads, *tails}

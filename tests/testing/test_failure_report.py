@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.failure_report import code_version, explain, numbers, parse_numbers
+from raft_engine.testing.failure_report import code_version, explain
 from raft_engine.testing.minimising import Schedule
 from raft_engine.testing.sim.failure import PROMISES, SimulationFailed
 from raft_engine.testing.simulator import Faults, Simulation
 from tests.builds import puts_a_bug_into_the_source
+from tests.simulation.serials import numbers, parse_numbers
 from tests.simulation.simulate import main
 
 ROOT = Path(__file__).parents[2]

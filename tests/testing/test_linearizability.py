@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raft_engine.testing.sim.linearizability import History, Operation, StaleRead, check, check_stale
+from raft_engine.testing.sim.linearizability import Operation, StaleRead, check, check_stale
 from tests.properties import examples
+from tests.testing.history import History
 
 
 def put(process, value, called, returned=None, key="k"):

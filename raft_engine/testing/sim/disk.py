@@ -189,9 +189,9 @@ class Tree:
 
 
 class SimDisk:
-    """The content of one machine's disk. `record` keeps every step in `journal`."""
+    """The content of one machine's disk. If `journal` is set to a list, every step is added to it."""
 
-    def __init__(self, *, capacity_bytes: int | None = None, record: bool = False) -> None:
+    def __init__(self, *, capacity_bytes: int | None = None) -> None:
         """Begin with an empty disk.
 
         Args:
@@ -201,7 +201,7 @@ class SimDisk:
         self.durable = Tree()
         self.pending: list[Change] = []
         self.capacity_bytes = capacity_bytes
-        self.journal: list[Step] | None = [] if record else None
+        self.journal: list[Step] | None = None
         self.locks: dict[int, SimFiles] = {}
         self.kills = 0
         """How often the processes were ended. A `SimFiles` from before the last time no longer works."""
@@ -588,22 +588,6 @@ class SimFiles(Files):
         return size + max(0, self.disk.capacity_bytes - self.disk.used_bytes())
 
 
-def crash_states(journal: Sequence[Step], start: SimDisk | None = None) -> Iterator[tuple[int, str, SimDisk]]:
-    """Yield what a crash after each step may leave: (steps done, what was lost, the disk at the
-    next start).
-    No two states of one step are the same.
-
-    Args:
-        start: The disk when the journal began. None means an empty disk.
-    """
-    disk = SimDisk() if start is None else start.copy()
-    for steps_done in range(len(journal) + 1):
-        if steps_done:
-            disk.repeat(journal[steps_done - 1])
-        for what, state in power_losses(disk):
-            yield steps_done, what, state
-
-
 class Loss(msgspec.Struct, frozen=True):
     """One possible result of a power failure, described without the cost of building that disk. It
     is valid until `source` changes.
@@ -637,12 +621,6 @@ class _Layout(NamedTuple):
 
     paths_hash: int
     nodes: list[int]
-
-
-def power_losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) -> Iterator[tuple[str, SimDisk]]:
-    """Yield each of `losses` as (what was lost, the disk at the next start)."""
-    for loss in losses(disk, is_due):
-        yield loss.what, loss.disk()
 
 
 def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) -> Iterator[Loss]:

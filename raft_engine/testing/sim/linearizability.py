@@ -6,13 +6,6 @@ the answers are those of a single register.
 An operation without an answer may have taken effect at any moment after its call, or never.
 Keys are independent of each other, so each is checked alone (locality, Herlihy and Wing).
 
-    history = History()
-    write = history.call("alice", "put", "k", now=1.0, argument="a")
-    read = history.call("bob", "get", "k", now=1.5)
-    history.done(read, now=2.0, result="a")
-    verdict = history.check()         # the write has no answer yet: the read may see it
-    assert verdict.ok, verdict
-
 The search is bounded. A history that needs more work than allowed is `undecided`, which is not
 `ok`.
 Times may be wall clock, virtual, or a counter, as long as all come from one clock. Operations that
@@ -27,7 +20,7 @@ from __future__ import annotations
 import heapq
 from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, TypeVar
 
 T = TypeVar("T")
@@ -77,40 +70,6 @@ class Verdict:
 
     def __str__(self) -> str:
         return "linearizable" if self.ok else self.why
-
-
-@dataclass
-class History:
-    """The operations of all clients, in the order of their calls."""
-
-    operations: list[Operation] = field(default_factory=list)
-
-    def call(
-        self,
-        process: Hashable,
-        action: Action,
-        key: Hashable,
-        now: float,
-        *,
-        argument: Hashable = None,
-        expected: Hashable = None,
-    ) -> Operation:
-        """Record a call. Without a later `done` or `refused`, it counts as never answered."""
-        operation = Operation(process, action, key, now, None, argument, expected)
-        self.operations.append(operation)
-        return operation
-
-    def done(self, operation: Operation, now: float, result: Hashable = None) -> None:
-        """Record the answer of an operation."""
-        operation.returned = now
-        operation.result = result
-
-    def refused(self, operation: Operation) -> None:
-        """Remove an operation that certainly had no effect."""
-        remove_latest(self.operations, operation)
-
-    def check(self, work_max: int = WORK_MAX) -> Verdict:
-        return check(self.operations, work_max)
 
 
 def remove_latest(operations: list[T], operation: T) -> None:
