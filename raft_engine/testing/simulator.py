@@ -31,7 +31,6 @@ from raft_engine.testing.sim.faults import CALM, MEMBERSHIP, Faults
 from raft_engine.testing.sim.nemesis import Nemesis
 from raft_engine.testing.sim.node import Notice, SimNode, Watch
 from raft_engine.testing.sim.operators import Operators
-from raft_engine.testing.sim.rejoin_tracking import Returns
 from raft_engine.testing.sim_workload import Workload, WorkloadUsers
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
@@ -82,10 +81,9 @@ class Simulation(SimCluster):
         config = config or Config(snapshot_logs_since_last=60, max_in_snapshot_log_to_keep=10, max_payload_entries=7)
         super().__init__(seed, config, faults or Faults(), without, workload)
         self.clients: Users = Clients(self) if workload is None else WorkloadUsers(self, workload)
-        self.returns = Returns(self)
-        self.operators = Operators(self, self.returns)
-        self.copies = Copies(self, self.clients, self.operators, self.returns)
-        self.nemesis = Nemesis(self, self.clients, self.operators, self.returns, self.copies)
+        self.operators = Operators(self)
+        self.copies = Copies(self, self.clients, self.operators)
+        self.nemesis = Nemesis(self, self.clients, self.operators, self.copies)
         self._watch = watch
         ids = [NodeId(number) for number in range(1, nodes + spares + 1)]
         self.addresses = {node_id: NodeAddress(f"n{node_id}:1", f"http://n{node_id}") for node_id in ids}
@@ -152,7 +150,6 @@ class Simulation(SimCluster):
             self.clients.write()
             self._advance(self.now + _MS_BETWEEN_WRITES)
         self._wait_for_catch_up()
-        self.returns.look()  # counts the nodes that have come back
         assert len(self.acknowledged) > acknowledged_before, "progress: no write succeeded after all faults were healed"
         self._check_healed()
 

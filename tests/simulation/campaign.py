@@ -10,9 +10,10 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from raft_engine.testing.sim.failure import SimulationFailed
-from raft_engine.testing.sim.faults import COUNTED_ALONE, KINDS, PAIRS
-from raft_engine.testing.sim.rejoin_tracking import COPIED, WAYS
+from raft_engine.testing.sim.faults import KINDS, RARE_KINDS, Way
+from tests.simulation.fault_counts import PAIRS, kinds_in, pairs_in
 from tests.simulation.fault_profile import simulate
+from tests.simulation.rejoin_tracking import WAYS
 
 
 @dataclass(frozen=True)
@@ -80,8 +81,8 @@ def tally_of(seed: int, setting: Setting) -> Tally:
         reads=simulation.clients.reads,
         rejoins=simulation.returns.begun.total(),
         returns=simulation.returns.completed.copy(),
-        kinds=Counter(simulation.chaos.counts),
-        pairs=Counter(simulation.chaos.pairs),
+        kinds=kinds_in(simulation),
+        pairs=pairs_in(simulation),
         hashes={seed: simulation.trace_hash.hexdigest()},
     )
 
@@ -112,10 +113,10 @@ def progress(total: Tally) -> str:
 
 def report(total: Tally) -> str:
     """Return a table of the faults that occurred."""
-    lines = [f"  {kind:20} {total.kinds[kind]:9}" for kind in (*KINDS, *COUNTED_ALONE)]
+    lines = [f"  {kind:20} {total.kinds[kind]:9}" for kind in (*KINDS, *RARE_KINDS)]
     rarest = sorted(PAIRS, key=lambda pair: (total.pairs[pair], pair))[:5]
     lines += [f"  rarest pair: {one} + {other}: {total.pairs[one, other]}" for one, other in rarest]
-    lines += [f"  back after: {way:28} {total.returns[way]}" for way in (*WAYS, COPIED)]
+    lines += [f"  back after: {way:28} {total.returns[way]}" for way in (*WAYS, Way.COPIED)]
     met = sum(total.pairs[pair] > 0 for pair in PAIRS)
     lines.append(f"  {met} of {len(PAIRS)} pairs occurred within two virtual seconds")
     lines.append(f"failed: {total.failed}" if total.failed else "no seed failed")

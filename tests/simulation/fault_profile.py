@@ -47,7 +47,8 @@ import msgspec
 
 from raft_engine.config import Config
 from raft_engine.testing.sim.node import Watch
-from raft_engine.testing.simulator import CALM, Faults, Simulation
+from raft_engine.testing.simulator import CALM, Faults
+from tests.simulation.rejoin_tracking import TrackedSimulation
 
 
 @dataclass(frozen=True)
@@ -405,7 +406,7 @@ def simulate(
     heal: bool = True,
     watch: Watch | None = None,
     without: Container[int] = frozenset(),
-) -> Simulation:
+) -> TrackedSimulation:
     """Run `seconds` of virtual time with the fault profile of `seed`. Return the simulation.
 
     Args:
@@ -416,7 +417,9 @@ def simulate(
         SimulationFailed: A guarantee is broken; the message has the seed and the last steps.
     """
     chosen = FAULT_PROFILES[profile](seed, nodes)
-    simulation = Simulation(seed, chosen.nodes, chosen.config, chosen.faults, chosen.spares, watch=watch, without=without)
+    simulation = TrackedSimulation(
+        seed, chosen.nodes, chosen.config, chosen.faults, chosen.spares, watch=watch, without=without
+    )
     with quiet():
         simulation.run(seconds, heal=heal)
     return simulation

@@ -2,13 +2,14 @@
 
 import pytest
 
-from raft_engine.testing.simulator import CALM, Simulation
+from raft_engine.testing.simulator import CALM
+from tests.simulation.rejoin_tracking import TrackedSimulation
 
 
 @pytest.fixture
 def simulation():
     """Three healthy nodes that have committed something."""
-    made = Simulation(1, faults=CALM)
+    made = TrackedSimulation(1, faults=CALM)
     made.run(2, heal=False)
     return made
 

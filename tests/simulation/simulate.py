@@ -33,11 +33,11 @@ from raft_engine.testing.minimising import Runner, Schedule
 from raft_engine.testing.sim.failure import SimulationFailed
 from raft_engine.testing.sim.faults import AllBut
 from raft_engine.testing.sim.node import Watch
-from raft_engine.testing.sim.rejoin_tracking import WAYS
 from raft_engine.testing.sim.sequence_chart import ROWS
 from raft_engine.testing.simulator import Simulation
 from tests.simulation.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
 from tests.simulation.fault_profile import FAULT_PROFILES, simulate
+from tests.simulation.rejoin_tracking import WAYS
 from tests.simulation.serials import parse_numbers, parse_range, selection
 
 _PROGRAM = "python -m tests.simulation.simulate"

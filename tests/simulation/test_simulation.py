@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.sim.faults import KINDS, PAIRS
+from raft_engine.testing.sim.faults import KINDS
 from raft_engine.testing.simulator import CALM, MEMBERSHIP, Simulation
 from tests.simulation.campaign import Tally
+from tests.simulation.fault_counts import PAIRS, kinds_in
 from tests.simulation.fault_profile import profile_of, simulate
 from tests.simulation.simulate import main
 
@@ -65,7 +66,7 @@ def test_writes_resume_while_disks_hang_and_large_packets_are_lost(seed):
 @pytest.mark.sampled(5)
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_slow_disks_and_narrow_links_only_slow_a_cluster_down(seed):
-    counts = simulate(seed, 15.0, profile="slow").chaos.counts
+    counts = kinds_in(simulate(seed, 15.0, profile="slow"))
     assert counts["slow_election"] + counts["narrow_link"]
 
 
@@ -73,7 +74,7 @@ def test_slow_disks_and_narrow_links_only_slow_a_cluster_down(seed):
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", [1, 2, 4, 5])
 def test_answers_to_the_earlier_process_of_a_leader_make_no_read_stale(seed):
-    assert simulate(seed, 15.0, profile="restarts").chaos.counts["leader_restart"]
+    assert kinds_in(simulate(seed, 15.0, profile="restarts"))["leader_restart"]
 
 
 @pytest.mark.full
@@ -84,7 +85,7 @@ def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_s
     """
     simulation = Simulation(seed, faults=replace(CALM, resets_per_s=10.0))
     simulation.run(10)
-    assert simulation.chaos.counts["reset"] > 50
+    assert kinds_in(simulation)["reset"] > 50
     assert simulation.acknowledged
     assert {1} == {node.engine.state.term for node in simulation.nodes.values() if node.engine is not None}
 
@@ -124,7 +125,7 @@ def test_a_calm_cluster_has_no_fault_at_all():
     simulation = Simulation(1, faults=CALM)
     simulation.run(5)
     assert [] == simulation.chaos.happened
-    assert 0 == sum(simulation.chaos.counts.values())
+    assert 0 == sum(kinds_in(simulation).values())
 
 
 @pytest.mark.full

@@ -9,6 +9,7 @@ import pytest
 from raft_engine.storage.spare_descriptors import COUNT
 from raft_engine.testing.sim.descriptors import FIRST, LIMIT, Descriptors
 from raft_engine.testing.simulator import CALM, Simulation
+from tests.simulation.fault_counts import kinds_in
 
 
 def test_the_stores_get_descriptors_when_the_rest_of_the_process_has_taken_all():
@@ -31,7 +32,7 @@ def test_the_stores_get_descriptors_when_the_rest_of_the_process_has_taken_all()
 def test_a_cluster_whose_processes_lack_descriptors_loses_nothing_and_no_engine_ends():
     simulation = Simulation(4, faults=replace(CALM, starvations_per_s=2.0, resets_per_s=0.5, triggers_per_s=2.0))
     simulation.run(15)
-    assert simulation.chaos.counts["no_descriptors"] > 10
+    assert kinds_in(simulation)["no_descriptors"] > 10
     assert simulation.acknowledged
     assert "engine_failed" not in simulation.counters
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from raft_engine.testing.sim.faults import Way
 from raft_engine.testing.sim.node import DATA
-from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, OLDER_COPY, PLANNED, WAYS
-from raft_engine.testing.simulator import Faults, Simulation
+from raft_engine.testing.simulator import Faults
+from tests.simulation.rejoin_tracking import WAYS, TrackedSimulation
 from tests.simulation.running import follower, go_on, leader, simulation
 from tests.simulation.simulate import main
 
@@ -19,7 +20,7 @@ def test_a_lost_directory_is_replaced_when_the_new_incarnation_votes_and_holds_e
     old = follower.me
     simulation.operators.lose(follower, simulation.chaos.dice(1))
     go_on(simulation, 5)
-    assert 1 == simulation.returns.begun[BLANK] + simulation.returns.begun[BY_HAND]
+    assert 1 == simulation.returns.begun[Way.BLANK] + simulation.returns.begun[Way.BY_HAND]
     assert 0 == simulation.returns.completed.total()
     go_on(simulation, 8000)
     assert simulation.returns.begun == simulation.returns.completed
@@ -30,7 +31,7 @@ def test_a_lost_directory_is_replaced_when_the_new_incarnation_votes_and_holds_e
 def test_a_planned_rejoin_is_done_when_the_recovery_is_over(simulation, follower):
     simulation.operators.rejoin(follower, simulation.leader(), lambda: None, simulation.chaos.dice(1))
     go_on(simulation, 8000)
-    assert {PLANNED: 1} == simulation.returns.completed
+    assert {Way.PLANNED: 1} == simulation.returns.completed
     assert follower.engine.state.recovery is None
 
 
@@ -43,11 +44,11 @@ def test_an_isolated_node_has_not_returned(simulation, follower):
 
 @pytest.mark.full
 def test_an_older_copy_counts_when_it_has_caught_up():
-    simulation = Simulation(2, faults=Faults(rollbacks_per_s=3, crashes_per_s=0))
+    simulation = TrackedSimulation(2, faults=Faults(rollbacks_per_s=3, crashes_per_s=0))
     simulation.run(30)
     returns = simulation.returns
-    assert returns.completed[OLDER_COPY] > 0
-    assert returns.begun[OLDER_COPY] == returns.completed[OLDER_COPY] + returns.overtaken[OLDER_COPY]
+    assert returns.completed[Way.OLDER_COPY] > 0
+    assert returns.begun[Way.OLDER_COPY] == returns.completed[Way.OLDER_COPY] + returns.overtaken[Way.OLDER_COPY]
 
 
 @pytest.mark.full
@@ -66,6 +67,6 @@ def test_a_node_whose_time_of_day_went_back_between_two_wipes_comes_back_and_kee
         simulation.operators.rejoin(follower, simulation.leader(), lambda: None, simulation.chaos.dice(times))
         go_on(simulation, 8000)
         follower.wall_jump_ms -= 3_600_000
-    assert {PLANNED: 2} == simulation.returns.completed
+    assert {Way.PLANNED: 2} == simulation.returns.completed
     names = sorted(name for name in follower.files.names(DATA) if name.startswith("retired-"))
     assert ["retired-20251231T", "retired-20260101T"] == [name[:17] for name in names]

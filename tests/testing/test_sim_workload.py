@@ -11,6 +11,7 @@ from raft_engine.testing.sim.failure import SimulationFailed
 from raft_engine.testing.simulator import Faults, Simulation
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
+from tests.simulation.fault_counts import kinds_in
 
 pytestmark = pytest.mark.slow
 
@@ -90,7 +91,7 @@ def test_an_applications_state_machine_survives_every_fault():
     simulation = run(Adder)
     assert len(simulation.acknowledged) > 50
     assert simulation.clients.reads > 0
-    assert simulation.chaos.counts["crash"] > 0
+    assert kinds_in(simulation)["crash"] > 0
     totals = {node.machine.inner.total for node in simulation.nodes.values()}
     assert 1 == len(totals)
 

@@ -13,7 +13,7 @@ from typing import Final
 from raft_engine.config import Config
 from raft_engine.core.commands import Command
 from raft_engine.core.events import MessageReceived, PeerConnected, PeerLost, PeerReplaced
-from raft_engine.testing.sim.faults import Chaos, Faults, Part
+from raft_engine.testing.sim.faults import Chaos, Faults, Part, Way
 from raft_engine.testing.sim.handshake import Process
 from raft_engine.testing.sim.invariants import Checks
 from raft_engine.testing.sim.network import SimNetwork
@@ -110,6 +110,10 @@ class SimCluster(ABC):
     def note_fault(self, serial: int, kind: str, *parts: Part, lasts_ms: float = 0.0) -> None:
         """Tell `chaos` about a fault that has happened, and add the fault to the trace."""
         self.note(kind, self.chaos.note(serial, kind, *parts, lasts_ms=lasts_ms).detail)
+
+    def note_loss(self, node: SimNode, way: Way) -> None:
+        """Add to the trace that a node has lost its data."""
+        self.note("lost_data", f"{node.me} {way}")
 
     @abstractmethod
     def record(self, node: SimNode, event: Notice, commands: list[Command]) -> None:

@@ -52,11 +52,11 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.hard_state import read_hard_state
 from raft_engine.testing.sim.clients import Users
 from raft_engine.testing.sim.cluster import SimCluster
+from raft_engine.testing.sim.faults import Way
 from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SavedDisk, SimNode, Wiped
 from raft_engine.testing.sim.operators import Operators
-from raft_engine.testing.sim.rejoin_tracking import COPIED, OLDER_COPY, Returns
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import Boot, PeerId
 from raft_engine.types.log_id import LogId
@@ -107,10 +107,9 @@ class _Remedy(enum.Enum):
 class Copies:
     """Causes these faults, and repairs the nodes that are excluded because of them."""
 
-    def __init__(self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns) -> None:
+    def __init__(self, simulation: SimCluster, clients: Users, operators: Operators) -> None:
         self._clients = clients
         self._operators = operators
-        self._rejoin_tracking = returns
         self._simulation = simulation
         self._any_node = simulation.any_node
         self._chance = simulation.chaos.stream("copies")
@@ -198,7 +197,7 @@ class Copies:
         lost_entries = node.durable.last.index - copy.saved.durable.last.index
         detail = f" loses {lost_entries} entries, ended in order: {copy.is_clean}"
         self._simulation.note_fault(serial, "copied_directory", node.me, detail)
-        self._rejoin_tracking.begin(node, COPIED)
+        self._simulation.note_loss(node, Way.COPIED)
         original = self._put_in_place(node, copy.saved)
         self._simulation.boot(node)
         return original
@@ -350,7 +349,7 @@ class Copies:
 
     def put_image_back(self, node: SimNode, image: SavedDisk, moment: WorstMoment | None) -> None:
         """Restart a node on an image of its disk. The moment strikes first, as the leader would notice the loss by itself."""
-        self._rejoin_tracking.begin(node, OLDER_COPY)
+        self._simulation.note_loss(node, Way.OLDER_COPY)
         self._put_in_place(node, image)
         if moment is not None:
             moment.strike()

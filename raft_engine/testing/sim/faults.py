@@ -15,11 +15,11 @@ is why serials are stable.
 
 from __future__ import annotations
 
+import enum
 import random
 from collections import Counter
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
-from itertools import combinations
 from typing import Final, NamedTuple
 
 from raft_engine.types.ids import NodeId, PeerId
@@ -34,18 +34,14 @@ KINDS: Final = (
     *("rejoin_planned", "rejoin_blank", "rollback"),
     "reset",
 )
-"""The common kinds of faults. They are counted singly, and also in pairs that occur together."""
-PAIRS: Final = tuple(combinations(sorted(KINDS), 2))
+"""The common kinds of faults."""
 COPY_KINDS: Final = ("copied_directory", "copied_cluster", "clone", "undone_wipe", "suspension", "resumed_memory")
 """What operators do to directories and machines (`sim/copies`)."""
 STALL_KINDS: Final = ("disk_hangs", "disk_crawls", "all_disks_crawl", "large_packet_loss")
 """The faults of `sim/stalls`. All of them use the random stream and the slot of the first kind."""
 SLOW_KINDS: Final = ("slow_election", "narrow_link")
 """The faults of `sim/slowness`. All of them use the random stream and the slot of the first kind."""
-COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS, *SLOW_KINDS, "leader_restart", "disk_image")
-"""These kinds are too rare to be counted in pairs."""
-TOGETHER_MS: Final = 2000.0
-"""Two faults within this time on one cluster are a pair."""
+RARE_KINDS: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS, *SLOW_KINDS, "leader_restart", "disk_image")
 SERIALS_EACH: Final = 1_000_000
 _FIRST_LINK_SLOT: Final = 1000
 _LINK_SLOTS_PER_SENDER: Final = 64
@@ -58,13 +54,21 @@ _STREAMS: Final = (
     COUP_STREAM,
     "vote_ambush",  # `Faults.ambush`
     "reset",
-    *COUNTED_ALONE,
+    *RARE_KINDS,
 )
 """The names of the random streams of scheduled faults. A stream's position here decides its slot, so
 new streams must come last, or old serials would change. `clock_back` is part of a jump and has no slot.
 """
-_COUNT_AGAIN_MS: Final = 100.0
-"""The pairs of a kind are counted at most once in this time, because message faults are very frequent."""
+
+
+class Way(enum.StrEnum):
+    """How a node has lost its data."""
+
+    PLANNED = "planned, vote kept"
+    BLANK = "blank, permitted beforehand"
+    BY_HAND = "by hand, without permission"
+    OLDER_COPY = "an older copy of its disk"
+    COPIED = "a copy of its directory"
 
 
 @dataclass(frozen=True)
@@ -242,13 +246,10 @@ class Chaos:
         target."""
         self.left_out: list[int] = []
         """Every fault that was due and left out."""
-        self.counts: dict[str, int] = dict.fromkeys((*KINDS, *COUNTED_ALONE), 0)
-        self.pairs: dict[tuple[str, str], int] = dict.fromkeys(PAIRS, 0)
+        self.counted: list[tuple[str, float, float]] = []
+        """The kind, the start and the end of each fault, including those that are a part of another fault."""
         self._clock = clock
         self._used_in_slot: Counter[int] = Counter()
-        self._active_until: dict[str, float] = {}
-        """For each kind, when its faults end or have ended."""
-        self._pairs_counted_at: dict[str, float] = {}
 
     def stream(self, name: str) -> random.Random:
         """Return a new source of random numbers that only `name` uses."""
@@ -285,25 +286,8 @@ class Chaos:
         return self.happened[-1]
 
     def count(self, kind: str, lasts_ms: float = 0.0) -> None:
-        """Count a fault, and its pairs with other faults at the same time."""
-        if kind not in self.counts:
-            return
-        now = self._clock()
-        self.counts[kind] += 1
-        if kind in COUNTED_ALONE:
-            return
-        self._active_until[kind] = max(self._active_until.get(kind, 0.0), now + lasts_ms)
-        self._count_pairs(kind, now)
-
-    def _count_pairs(self, kind: str, now: float) -> None:
-        """Count a pair of `kind` with each other kind that is active, or has ended within `TOGETHER_MS`."""
-        counted_at = self._pairs_counted_at.get(kind)
-        if counted_at is not None and counted_at > now - _COUNT_AGAIN_MS:
-            return
-        self._pairs_counted_at[kind] = now
-        for other, until in self._active_until.items():
-            if other != kind and until + TOGETHER_MS >= now:
-                self.pairs[(kind, other) if kind < other else (other, kind)] += 1
+        """Count a fault that begins now."""
+        self.counted.append((kind, self._clock(), self._clock() + lasts_ms))
 
 
 def slot_of(stream: str) -> int:

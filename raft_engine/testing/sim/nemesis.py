@@ -41,7 +41,7 @@ from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.copies import Action, Copies
 from raft_engine.testing.sim.disk import Tree
 from raft_engine.testing.sim.disk_image import DiskImage
-from raft_engine.testing.sim.faults import CONTEST_STREAM, COUP_STREAM, slot_of
+from raft_engine.testing.sim.faults import CONTEST_STREAM, COUP_STREAM, Way, slot_of
 from raft_engine.testing.sim.leader_restarts import LeaderRestarts
 from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import (
@@ -55,7 +55,6 @@ from raft_engine.testing.sim.node import (
     Wiped,
 )
 from raft_engine.testing.sim.operators import Operators
-from raft_engine.testing.sim.rejoin_tracking import OLDER_COPY, Returns
 from raft_engine.testing.sim.slowness import Slowness
 from raft_engine.testing.sim.stalls import Stalls
 from raft_engine.types.ids import LogIndex, NodeId, PeerId
@@ -96,12 +95,9 @@ class Nemesis:
     `network.close` blocks links, and returns the function that repairs them.
     """
 
-    def __init__(
-        self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns, copies: Copies
-    ) -> None:
+    def __init__(self, simulation: SimCluster, clients: Users, operators: Operators, copies: Copies) -> None:
         self._clients = clients
         self._operators = operators
-        self._returns = returns
         self._copies = copies
         self._simulation = simulation
         self._any_node = simulation.any_node
@@ -345,7 +341,7 @@ class Nemesis:
         simulation.crash(node, power=True, how="stopped")
         _set_disk_back(node, image)
         simulation.note_fault(serial, "rollback", node.me, f" loses {lost_entries} entries")
-        self._returns.begin(node, OLDER_COPY)
+        self._simulation.note_loss(node, Way.OLDER_COPY)
         simulation.record(node, Wiped("rolled_back", image.log.last), [])
         simulation.boot(node)
 

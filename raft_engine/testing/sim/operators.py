@@ -28,8 +28,8 @@ from raft_engine.errors import RaftError
 from raft_engine.storage.hard_state import read_hard_state
 from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.disk import SimDisk
+from raft_engine.testing.sim.faults import Way
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SimNode, Wiped
-from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, PLANNED, Returns
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import PeerId, Ticket
 from raft_engine.types.log_id import LogId
@@ -44,8 +44,7 @@ _NO_EXPIRY_MS = 0.0
 class Operators:
     """The actions of people on a cluster."""
 
-    def __init__(self, simulation: SimCluster, returns: Returns) -> None:
-        self._returns = returns
+    def __init__(self, simulation: SimCluster) -> None:
         self._simulation = simulation
         self._dice = simulation.chaos.stream("operators")
 
@@ -138,7 +137,7 @@ class Operators:
             self._simulation.note("wipe_interrupted", f"{node.me} {error}")
             node.expect_empty_log(node.durable.hard_state)
         else:
-            self._returns.begin(node, PLANNED)
+            self._simulation.note_loss(node, Way.PLANNED)
             self._simulation.note("wipe", f"{node.me} until {barrier}")
             self._simulation.record(node, Wiped("kept_vote", barrier), [])
         node.end()
@@ -160,9 +159,9 @@ class Operators:
         start_in_ms = dice.random() * 1000
         permit_in_ms = dice.random() * 3000
         if is_member:
-            # The node is blank either way. `BY_HAND` counts the returns that begin without a permission.
+            # The node is blank either way. `Way.BY_HAND` counts the returns that begin without a permission.
             is_permitted_before_start = permit_in_ms < start_in_ms
-            self._returns.begin(node, BLANK if is_permitted_before_start else BY_HAND)
+            self._simulation.note_loss(node, Way.BLANK if is_permitted_before_start else Way.BY_HAND)
         simulation.at(start_in_ms, lambda: simulation.restart(node))
         simulation.at(permit_in_ms, self.allow_all)
 
@@ -223,7 +222,6 @@ class Operators:
             look_at_copies: Repairs the nodes that run on copies of their directories (`Copies.look`).
         """
         simulation = self._simulation
-        self._returns.look()
         look_at_copies()
         leader = simulation.leader()
         if leader is not None:

@@ -8,23 +8,21 @@ that, it is tracked anew from that loss.
 from __future__ import annotations
 
 from collections import Counter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raft_engine.core.progress import Mode
 from raft_engine.testing.sim.cluster import SimCluster
+from raft_engine.testing.sim.faults import Way
 from raft_engine.testing.sim.node import SimNode
+from raft_engine.testing.sim.operators import LOOK_EVERY_MS
+from raft_engine.testing.simulator import Simulation
 from raft_engine.types.ids import NodeId
 
-PLANNED: Final = "planned, vote kept"
-BLANK: Final = "blank, permitted beforehand"
-BY_HAND: Final = "by hand, without permission"
-OLDER_COPY: Final = "an older copy of its disk"
-COPIED: Final = "a copy of its directory"
-WAYS: Final = (PLANNED, BLANK, BY_HAND, OLDER_COPY)
+WAYS: Final = (Way.PLANNED, Way.BLANK, Way.BY_HAND, Way.OLDER_COPY)
 
 
 class _Away(NamedTuple):
-    way: str
+    way: Way
     must_hold: int
     """The commit index of the cluster when the node lost its data."""
 
@@ -40,7 +38,7 @@ class Returns:
         self._simulation = simulation
         self._away: dict[NodeId, _Away] = {}
 
-    def begin(self, node: SimNode, way: str) -> None:
+    def begin(self, node: SimNode, way: Way) -> None:
         """Record that a node has lost data."""
         self.begun[way] += 1
         before = self._away.get(node.node_id)
@@ -59,6 +57,27 @@ class Returns:
                 del self._away[node_id]
                 self.completed[away.way] += 1
                 self._simulation.note("back", f"{node.me} after: {away.way}")
+
+
+class TrackedSimulation(Simulation):
+    """A simulation that counts its `returns`."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.returns = Returns(self)
+        self._keep_looking()
+
+    def _keep_looking(self) -> None:
+        self.returns.look()
+        self.at(LOOK_EVERY_MS, self._keep_looking)
+
+    def note_loss(self, node: SimNode, way: Way) -> None:
+        super().note_loss(node, way)
+        self.returns.begin(node, way)
+
+    def _check_healed(self) -> None:
+        self.returns.look()
+        super()._check_healed()
 
 
 def _is_back(node: SimNode, leader: SimNode, must_hold: int) -> bool:
