@@ -16,7 +16,7 @@ from httpcore._backends.sync import SyncStream
 
 from raft_engine.common.net.lookups import addresses_of
 from raft_engine.common.net.sockets import connect_to
-from raftctl.client.connector import connect_errors, new_pool
+from raftctl.client import transport
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Exchange, Route, StatusError, check_coding
 
@@ -29,11 +29,13 @@ class BlockingConnection:
 
     def __init__(self, route: Route) -> None:
         self._stream = _Stream()
-        self._pool = new_pool(route, self._stream)
+        verify = route.tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # for http, this spares loading the system's CAs
+        limits = httpx.Limits(keepalive_expiry=transport.KEEP_S)
+        self._pool = httpx.HTTPTransport(verify=verify, proxy=route.proxy, limits=limits)
+        self._pool._pool._network_backend = self._stream  # noqa: SLF001 (httpx does not pass on this option of httpcore)
 
     def send(self, exchange: Exchange) -> Reply:
         with exchange.translating(), contextlib.closing(self._request(exchange)) as response:
-            check_coding(response)
             reply = _read_reply(response, exchange)
         del self._stream.exchange  # an idle connection keeps no bodies
         return reply
@@ -41,7 +43,7 @@ class BlockingConnection:
     def stream(self, exchange: Exchange) -> Iterator[bytes]:
         """Yield the pieces of a body. The time of the exchange begins anew for each."""
         with exchange.translating(), contextlib.closing(self._request(exchange)) as response:
-            check_coding(response)
+            check_coding(response.headers)
             if response.status_code != httpx.codes.OK:
                 raise StatusError(_read_reply(response, exchange))
             for piece in response.iter_raw():
@@ -71,7 +73,18 @@ class BlockingConnection:
 def _read_reply(response: httpx.Response, exchange: Exchange) -> Reply:
     for piece in response.iter_raw():
         exchange.receive(piece)
-    return Reply(response.status_code, dict(response.headers.items()), bytes(exchange.received))
+    return exchange.reply(response.status_code, dict(response.headers.items()))
+
+
+@contextlib.contextmanager
+def _connect_errors() -> Iterator[None]:
+    """Raise the errors that httpcore expects of a backend that cannot connect."""
+    try:
+        yield
+    except TimeoutError as error:
+        raise httpcore.ConnectTimeout(error) from error
+    except OSError as error:
+        raise httpcore.ConnectError(error) from error
 
 
 class _Stream(httpcore.NetworkBackend, httpcore.NetworkStream):
@@ -87,7 +100,7 @@ class _Stream(httpcore.NetworkBackend, httpcore.NetworkStream):
 
     def connect_tcp(self, host: str, port: int, *_: Any, **__: Any) -> httpcore.NetworkStream:
         self.exchange.wait_for_first_lookup()
-        with connect_errors():
+        with _connect_errors():
             ips = addresses_of(host, self.exchange.left_s())
             self._socket = connect_to(ips, port, self.exchange.left_s())
         self._inner = SyncStream(self._socket)
@@ -96,7 +109,7 @@ class _Stream(httpcore.NetworkBackend, httpcore.NetworkStream):
     def start_tls(
         self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, *_: Any, **__: Any
     ) -> httpcore.NetworkStream:
-        with connect_errors():
+        with _connect_errors():
             self._inner = self._inner.start_tls(ssl_context, server_hostname, self.exchange.left_s())
         secured = self._inner.get_extra_info("socket")
         secured.suppress_ragged_eofs = False  # without close_notify, anyone on the network path could truncate a reply

@@ -7,8 +7,8 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator
-from typing import Generic, Protocol, TypeVar
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from raft_engine.common.system.forks import PerProcess
 from raftctl.client import transport
@@ -16,22 +16,19 @@ from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt, Exchange, NotSentError, Route
 from raftctl.config.endpoint_url import host_and_port
 
-
-class _Closable(Protocol):
-    def close(self) -> None: ...
-
-
-C = TypeVar("C", bound=_Closable)
+if TYPE_CHECKING:
+    from raft_engine.common.net.pool import Waiting
+    from raftctl.client.blocking_connection import BlockingConnection
 
 
-class IdleConnections(Generic[C]):
+class IdleConnections:
     """The connections that no request is using, each with the time since when. Thread-safe."""
 
     def __init__(self) -> None:
-        self._by_route: dict[Route, deque[tuple[float, C]]] = {}
+        self._by_route: dict[Route, deque[tuple[float, BlockingConnection]]] = {}
         self._lock = threading.RLock()  # a signal handler may make a call
 
-    def take(self, route: Route) -> C | None:
+    def take(self, route: Route) -> BlockingConnection | None:
         """Remove and return the connection that was used last. Close all that have been idle for too long."""
         oldest = time.monotonic() - transport.KEEP_S
         with self._lock:
@@ -42,7 +39,7 @@ class IdleConnections(Generic[C]):
                     self._by_route.pop(other, None)
             return found.pop()[1] if (found := self._by_route.get(route)) else None
 
-    def keep(self, route: Route, connection: C) -> None:
+    def keep(self, route: Route, connection: BlockingConnection) -> None:
         with self._lock:
             self._by_route.setdefault(route, deque()).append((time.monotonic(), connection))
 
@@ -66,23 +63,15 @@ class Transport:
         from raftctl.client.blocking_connection import BlockingConnection  # noqa: PLC0415 (httpx loads slowly)
 
         self._connect = BlockingConnection
-        self._idle = idle = PerProcess(IdleConnections[BlockingConnection])
+        self._idle = idle = PerProcess(IdleConnections)
         weakref.finalize(self, lambda: idle.get().close())
 
     def close(self, endpoint: str | None = None) -> None:
         """Close the idle connections to one endpoint, or to all."""
         self._idle.get().close(endpoint)
 
-    def send(
-        self,
-        attempt: Attempt,
-        waiting: Callable[[Callable[[], None]], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
-    ) -> Reply:
-        """Return the reply, whatever its status.
-
-        Args:
-            waiting: Returns a block around the request. It gets a function with which another thread can end the request.
-        """
+    def send(self, attempt: Attempt, waiting: Waiting = contextlib.nullcontext) -> Reply:
+        """Return the reply, whatever its status."""
         exchange = Exchange(attempt)
         idle = self._idle.get()
         connection = idle.take(exchange.route) or self._connect(exchange.route)

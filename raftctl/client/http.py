@@ -24,12 +24,13 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+from raft_engine.common.net.retry_after import retry_after_s
 from raftctl.advice import NO_ADVICE, Advice, Command, Hint
 from raftctl.client.access import Access
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.connections import Transport
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
-from raftctl.client.replies import asked_pause_s, code_of, lacks_verdict
+from raftctl.client.replies import code_of, lacks_verdict
 from raftctl.client.tls import explained
 from raftctl.client.transport import (
     Attempt,
@@ -198,7 +199,7 @@ class Http:
         if reply.status in _DENIED and not may_have_changed and self.access.refresh() != access_version:
             return self.send(method, url, body=body, headers=headers, wait_s=wait_s, within_s=within_s)
         self._extend_deadline_by_transfer(begun, size_bytes=len(body or b"") + len(reply.body))
-        if (pause_s := asked_pause_s(reply)) and lacks_verdict(reply):
+        if (pause_s := retry_after_s(reply.headers)) and lacks_verdict(reply):
             self._gateway_pages[url] = time.monotonic() + pause_s, reply
         if url.endswith(_POLLS):
             self._answered_polls.add(url)

@@ -9,7 +9,6 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 
 from raft_engine.common.net.problem_type import PROBLEM_TYPE_PREFIX, is_verdict_of_node
-from raft_engine.common.net.retry_after import retry_after_s
 from raftctl import signals
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.http_types import Reply
@@ -160,10 +159,6 @@ def decode_status(reply: Reply) -> NodeStatus | None:
 def code_of(reply: Reply) -> str:
     problem = problem_of(reply)
     return problem.code if problem is not None else ""
-
-
-def asked_pause_s(reply: Reply) -> float:
-    return retry_after_s(reply.headers.get("retry-after"), reply.headers.get("date"))
 
 
 def failure(reply: Reply, where: str) -> CtlError:

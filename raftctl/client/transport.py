@@ -1,4 +1,6 @@
-"""One HTTP request through httpx, for blocking and asyncio connections alike: its time limit, and why it has failed.
+"""One HTTP request of a command or of the client for keys: its time limit, and why it has failed.
+
+The commands send it through httpx, and the client for keys through the pools of `raft_engine.common.net`.
 
 httpx limits each wait, but not a whole request, and its pool cannot drop the connections to one endpoint. So each
 connection is a pool of its own, with a network backend that gives each wait only the time that the request has left.
@@ -19,6 +21,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raft_engine.common.net import exchange
 from raft_engine.common.net.lookups import SlowLookupError, wait_for_first_lookup, why_unresolved
 from raftctl.client.http_types import REPLY_BYTES_MAX, Reply
 from raftctl.client.proxy import proxy_for
@@ -116,82 +119,78 @@ class Route(NamedTuple):
     proxy: str | None
 
 
-class Exchange:
-    """Follows an attempt through the stages of httpx, to tell whether a request that failed may have arrived.
+class Exchange(exchange.Exchange):
+    """An attempt whose time limit covers the whole reply. A pool records its progress, and so does `trace` for httpx.
 
     Args:
         only_handshake: Whether to stop before the request is sent, because only the server's `certificate` is wanted.
     """
 
     def __init__(self, attempt: Attempt, *, only_handshake: bool = False) -> None:
-        self.attempt = attempt
-        self._url = attempt.endpoint + attempt.path
-        address = host_and_port(self._url)
+        address = host_and_port(attempt.endpoint)
         if address is None:
             raise NotSentError("not the URL of an endpoint")
-        self._host = address[0]
+        timeout_s = min(attempt.timeout_s + transfer_s(len(attempt.body)), attempt.most_s)
+        headers = {name: value.strip(" ") for name, value in attempt.headers.items()} | {"accept-encoding": "identity"}
+        connect_s = min(attempt.connect_s, timeout_s)
+        super().__init__(attempt.method, attempt.endpoint, attempt.path, headers, attempt.body, connect_s, timeout_s)
         self.route = Route(address, attempt.tls, proxy_for(*address) if attempt.tls and not attempt.is_direct else None)
-        self.received = bytearray()
         self.certificate = b""
-        self.is_abandoned = False
         self.begun = time.monotonic()
         self._only_handshake = only_handshake
+        self._initial_s = timeout_s
         self._most_s = attempt.most_s
-        self._timeout_s = self._initial_s = min(attempt.timeout_s + transfer_s(len(attempt.body)), attempt.most_s)
-        self._connect_s = min(attempt.connect_s, self._timeout_s)
-        self._dialed_host = ""
-        """The host to which a new connection is opened, which may be the proxy. It stays empty on a kept connection."""
-        self._began_sending = False
+        self._lookup_s = attempt.lookup_s
 
     @property
     def may_repeat(self) -> bool:
         """Whether a broken request is a GET on a kept connection, which the server may have closed (RFC 9112, 9.3.1)."""
-        return self.attempt.method == "GET" and self._began_sending and not self._dialed_host and not self.is_abandoned
+        return self.method == "GET" and self.began_sending and not self.dialed_host and not self.is_abandoned
 
     def left_s(self) -> float:
-        """Return the time for the next wait.
-
-        Raises:
-            TimeoutError: No time is left.
-        """
-        left_s = self.begun + (self._timeout_s if self._began_sending else self._connect_s) - time.monotonic()
+        left_s = self.begun + (self.reply_s if self.began_sending else self.connect_s) - time.monotonic()
         if left_s <= 0 or self.is_abandoned:
             raise TimeoutError("timed out")
         return left_s
 
     def wait_for_first_lookup(self) -> None:
-        """Block until the first look-up of the host has ended, with the clock stopped."""
         since = time.monotonic()
-        wait_for_first_lookup(self._dialed_host, min(self.attempt.lookup_s, self._most_s - self._initial_s))
+        wait_for_first_lookup(self.dialed_host, min(self._lookup_s, self._most_s - self._initial_s))
         waited_s = time.monotonic() - since
         self.begun += waited_s
         self._most_s -= waited_s
 
     def receive(self, piece: bytes) -> None:
-        """Add a piece of the reply's body."""
         self.received += piece
         if len(self.received) > REPLY_BYTES_MAX:
             raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
-        self._timeout_s = min(self._initial_s + transfer_s(len(self.received)), self._most_s)
+        self.reply_s = min(self._initial_s + transfer_s(len(self.received)), self._most_s)
+
+    def reply(self, status: int, headers: Mapping[str, str]) -> Reply:
+        """Return the reply with this head, once its body has been received.
+
+        Raises:
+            NoReplyError: The body may be incomplete, or is compressed.
+        """
+        if self.may_be_cut:
+            raise NoReplyError("the connection was closed, perhaps before the end of the reply")
+        check_coding(headers)
+        return Reply(status, headers, bytes(self.received))
 
     def build_request(self, trace: Callable[[str, dict[str, Any]], object]) -> httpx.Request:
         """Return the request. httpx calls `trace` at each stage, which must lead to the method of that name."""
         import httpx  # noqa: PLC0415
 
-        attempt = self.attempt
-        for name, value in attempt.headers.items():
-            if not (value.isascii() and value.isprintable()):  # httpx's own error would show the value, perhaps a token
-                raise NotSentError(f"the value of {name} is not allowed in a header")
-        timeout = httpx.Timeout(self._timeout_s, connect=self._connect_s).as_dict()
-        fields = {name: value.strip() for name, value in attempt.headers.items()} | {"accept-encoding": "identity"}
+        self.check_text()
+        extensions = {"timeout": httpx.Timeout(self.reply_s, connect=self.connect_s).as_dict(), "trace": trace}
         return httpx.Request(
-            attempt.method, self._url, headers=fields, content=attempt.body, extensions={"timeout": timeout, "trace": trace}
+            self.method, self.url + self.target, headers=self.headers, content=self.body, extensions=extensions
         )
 
     def trace(self, event: str, info: dict[str, Any]) -> None:
         """Handle an event of httpx. Raising here stops the request before it is sent."""
         if event.endswith("connect_tcp.started"):
-            self._dialed_host = info["host"]
+            self.dialed_host = info["host"]
         elif event.endswith("start_tls.complete") and self._only_handshake:
             self.certificate = info["return_value"].get_extra_info("ssl_object").getpeercert(True)
         elif event.endswith("send_request_headers.started"):
@@ -199,10 +198,10 @@ class Exchange:
                 _bracket_ipv6(info["request"])
             elif self._only_handshake:
                 raise NotSentError("only the handshake was wanted")
-            elif time.monotonic() >= self.begun + self._connect_s:
+            elif time.monotonic() >= self.begun + self.connect_s:
                 raise self._connect_timed_out()
             else:
-                self._began_sending = True
+                self.began_sending = True
 
     @contextlib.contextmanager
     def translating(self) -> Iterator[None]:
@@ -217,27 +216,33 @@ class Exchange:
     def _translated(self, error: Exception) -> NotSentError | NoReplyError:
         import httpx  # noqa: PLC0415
 
-        if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
-            return ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})")
         is_invalid_url = not isinstance(error, httpx.HTTPError)
         could_not_connect = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
-        failed_before_sending = bool(self._dialed_host) and not self._began_sending
-        is_timeout = isinstance(error, httpx.TimeoutException)
-        if is_invalid_url or could_not_connect or failed_before_sending:
-            return self._connect_timed_out() if is_timeout else self._not_sent(error)
-        return NoReplyError(no_answer(self._timeout_s) if is_timeout else self._reason(error))
+        failed_before_sending = bool(self.dialed_host) and not self.began_sending
+        may_have_arrived = not (is_invalid_url or could_not_connect or failed_before_sending)
+        return self._explain(error, may_have_arrived=may_have_arrived, is_timeout=isinstance(error, httpx.TimeoutException))
+
+    def failure(self, error: Exception) -> NotSentError | NoReplyError:
+        return self._explain(error, may_have_arrived=self.began_sending, is_timeout=isinstance(error, TimeoutError))
+
+    def _explain(self, error: Exception, *, may_have_arrived: bool, is_timeout: bool) -> NotSentError | NoReplyError:
+        if may_have_arrived:
+            return NoReplyError(no_answer(self.reply_s) if is_timeout else self._reason(error))
+        if self.route.proxy is not None and str(error).startswith("407 "):  # httpx has the status only as text
+            return ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})")
+        return self._connect_timed_out() if is_timeout else self._not_sent(error)
 
     def _connect_timed_out(self) -> NotSentError:
-        if (error := why_unresolved(self._dialed_host)) is not None:
+        if (error := why_unresolved(self.dialed_host)) is not None:
             return self._not_sent(error)
-        return ConnectTimeoutError(f"no connection in {_seconds(self._connect_s)} s{self._proxy_remark()}")
+        return ConnectTimeoutError(f"no connection in {_seconds(self.connect_s)} s{self._proxy_remark()}")
 
     def _not_sent(self, error: Exception) -> NotSentError:
         cause = cause_of(error)
         if isinstance(cause, SlowLookupError):
             return SlowNameError(f"{cause}{self._proxy_remark()}")
         if isinstance(cause, socket.gaierror) and self.route.proxy is None:  # with a proxy, the unknown name is the proxy's
-            return UnknownHostError(f"unknown host {self._host} ({cause.strerror})")
+            return UnknownHostError(f"unknown host {self.route.address[0]} ({cause.strerror})")
         return NotSentError(self._reason(error) + self._proxy_remark())
 
     def _proxy_remark(self) -> str:
@@ -247,12 +252,17 @@ class Exchange:
         cause = cause_of(error)
         system_text = cause.strerror if cause is not None else None
         text = system_text or str(error)[:200].rstrip(".") or type(error).__name__
-        return "connection refused" if "connection refused" in text.lower() else text
+        return (
+            "connection refused"
+            if isinstance(cause, ConnectionRefusedError) or "connection refused" in text.lower()
+            else text
+        )
 
 
-def check_coding(response: httpx.Response) -> None:
+def check_coding(headers: Mapping[str, str]) -> None:
     """Refuse a compressed reply, whose size no limit would cover."""
-    coding = response.headers.get("content-encoding", "identity")
+    transfer = headers.get("transfer-encoding", "chunked")
+    coding = headers.get("content-encoding", "identity") if transfer.lower() == "chunked" else transfer
     if coding.lower() != "identity":
         raise NoReplyError(f"the reply is encoded with {coding}, which was not asked for")
 

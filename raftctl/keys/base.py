@@ -20,6 +20,7 @@ from raftctl.client.discovery import Discovery
 from raftctl.client.http import Http
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import LoadedTls, load_tls
+from raftctl.client.transport import load_httpx
 from raftctl.config.access_file import read_access
 from raftctl.config.settings import Engine, Flags, Settings, one_token
 from raftctl.deadline import Deadline
@@ -120,7 +121,10 @@ class BaseKeys:
             identity = ClusterIdentity.from_settings(settings)
             urls = settings.endpoints
             access.check_endpoints(urls)
-        learn = partial(_learn_cluster, urls, access, files, identity) if identity.must_be_learned(len(urls)) else None
+        learn = None
+        if identity.must_be_learned(len(urls)):
+            load_httpx()  # now, so that it takes no time from the first call
+            learn = partial(_learn_cluster, urls, access, files, identity)
         return cls.__new__(cls)._set_up(urls, access, timeout_s, identity, learn)  # noqa: SLF001
 
     def _set_up(

@@ -30,7 +30,7 @@ from raftctl.keys.calls import Caller, Request, add_time_limits
 from raftctl.keys.members import Members
 from raftctl.keys.retries import Call, Retries
 from raftctl.keys.store import Store
-from raftctl.keys.threads import ThreadDriver, run
+from raftctl.keys.threads import CommandDriver, run
 
 T = TypeVar("T")
 
@@ -105,7 +105,7 @@ class EngineClient(HttpClusterClient):
         self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None, *, shows_old_nodes: bool = False
     ) -> None:
         super().__init__(http, endpoints, identity, shows_old_nodes=shows_old_nodes)
-        driver = ThreadDriver(http.transport)
+        driver = CommandDriver(http.transport)
         self._members = Members(self._nodes.endpoints, http, self._nodes.identity, driver.now)
         self.caller = _CommandCaller(
             driver,
@@ -131,7 +131,7 @@ class EngineClient(HttpClusterClient):
         http = self._http
         self._members.is_long_running = True
         caller = Caller(
-            ThreadDriver(),
+            CommandDriver(),
             self._members,
             http.access,
             attempt_s=http.request_timeout_s,

@@ -9,10 +9,11 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+from raft_engine.common.net.retry_after import retry_after_s
 from raftctl.advice import Advice, Command
 from raftctl.client.http import NoTimeLeftError, no_node_answers
 from raftctl.client.http_types import Reply
-from raftctl.client.replies import asked_pause_s, code_of
+from raftctl.client.replies import code_of
 from raftctl.client.tls import DistrustError
 from raftctl.deadline import last_attempt_s
 from raftctl.error_codes import Trait, meaning_of
@@ -174,7 +175,7 @@ class Retries:
 
     def note_retry_after(self, url: str, reply: Reply, now: float) -> None:
         """Record a reply's Retry-After, except during an election, which takes less than the header's unit of a second."""
-        if (wait_s := asked_pause_s(reply)) and not meaning_of(code_of(reply)).has(Trait.ELECTION):
+        if (wait_s := retry_after_s(reply.headers)) and not meaning_of(code_of(reply)).has(Trait.ELECTION):
             self._not_before[url] = now + wait_s
 
     def distrusts_all(self, urls: Sequence[str]) -> bool:

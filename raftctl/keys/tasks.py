@@ -6,17 +6,17 @@ import asyncio
 import math
 import time
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple, TypeVar
 
+from raft_engine.common.net.awaited_pool import AwaitedPool
 from raft_engine.common.system.forks import PerProcess
 from raft_engine.common.system.tasks import wait_set
 from raft_engine.common.system.threads import in_thread
-from raftctl.client.connections import IdleConnections
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt, Exchange
-from raftctl.keys.awaited_connection import AwaitedConnection
 from raftctl.keys.driver import Event, FairSemaphore, Task
+from raftctl.keys.pools import Pools
 
 T = TypeVar("T")
 
@@ -47,26 +47,12 @@ class _Task(NamedTuple):
         await asyncio.wait([self.task])
 
 
-class _LoopState(NamedTuple):
-    idle: IdleConnections[AwaitedConnection]
-    keeper: object
-    semaphores: dict[str, FairSemaphore]
-
-
-async def _kept_connections() -> AsyncGenerator[IdleConnections[AwaitedConnection], None]:
-    """Yield the connections of a loop. The loop ends a generator when it shuts down, or when the generator is dropped."""
-    idle: IdleConnections[AwaitedConnection] = IdleConnections()
-    try:
-        yield idle
-    finally:
-        idle.close()
-
-
 class AsyncioDriver:
     """The `Driver` for asyncio. Each event loop of each process has its own connections."""
 
     def __init__(self) -> None:
-        self._loops: PerProcess[dict[asyncio.AbstractEventLoop, _LoopState]] = PerProcess(dict)
+        self._pools = Pools(lambda route: AwaitedPool(route.tls, route.proxy))
+        self._semaphores = PerProcess(dict[asyncio.AbstractEventLoop, dict[str, FairSemaphore]])
 
     def now(self) -> float:
         return time.monotonic()
@@ -78,7 +64,14 @@ class AsyncioDriver:
         return _Event()
 
     async def get_semaphore(self, name: str) -> FairSemaphore:
-        return (await self._get_loop_state()).semaphores[name]
+        by_loop = self._semaphores.get()
+        loop = asyncio.get_running_loop()
+        if loop not in by_loop:
+            for other in by_loop.copy():
+                if other.is_closed():
+                    by_loop.pop(other, None)
+            by_loop[loop] = defaultdict(FairSemaphore)
+        return by_loop[loop][name]
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(asyncio.create_task(work, name=name))
@@ -96,27 +89,7 @@ class AsyncioDriver:
 
     async def send(self, attempt: Attempt) -> Reply:
         exchange = Exchange(attempt)
-        idle = (await self._get_loop_state()).idle
-        connection = idle.take(exchange.route) or AwaitedConnection(exchange.route)
-        try:
-            reply = await connection.send(exchange)
-        except BaseException:
-            connection.close()
-            raise
-        idle.keep(exchange.route, connection)
-        return reply
-
-    async def _get_loop_state(self) -> _LoopState:
-        loops = self._loops.get()
-        loop = asyncio.get_running_loop()
-        if loop not in loops:
-            for other in loops.copy():
-                if other.is_closed():
-                    loops.pop(other, None)
-            keeper = _kept_connections()
-            loops[loop] = _LoopState(await anext(keeper), keeper, defaultdict(FairSemaphore))
-        return loops[loop]
+        return exchange.reply(*await self._pools.get(exchange).send(exchange))
 
     def disconnect(self, endpoint: str | None = None) -> None:
-        if state := self._loops.get().get(asyncio.get_running_loop()):
-            state.idle.close(endpoint)
+        self._pools.drop_idle(endpoint)

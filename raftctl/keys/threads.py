@@ -12,13 +12,15 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, ClassVar, Final, Generic, TypeVar, cast
 
+from raft_engine.common.net.pool import BlockingPool
 from raft_engine.common.system.forks import PerProcess
 from raftctl.client.connections import Transport
 from raftctl.client.http_types import Reply
-from raftctl.client.transport import Attempt
+from raftctl.client.transport import Attempt, Exchange, load_httpx
 from raftctl.keys.driver import Event, FairSemaphore, Task
+from raftctl.keys.pools import Pools
 
 T = TypeVar("T")
 
@@ -151,10 +153,16 @@ class _Event:
 
 
 class ThreadDriver:
-    """The `Driver` for threads. A request runs on the caller's thread, and a forked child opens its own connections."""
+    """The `Driver` for threads. A request runs on the caller's thread, and a forked child opens its own connections.
+
+    A request through a proxy goes through httpx, which knows tunnels, and is loaded only for that.
+    """
+
+    uses_pools: ClassVar[bool] = True
 
     def __init__(self, transport: Transport | None = None) -> None:
-        self._transport = transport or Transport()
+        self._transport = transport
+        self._pools = Pools(lambda route: BlockingPool(route.tls))
         self._semaphores = PerProcess(dict[str, FairSemaphore])
 
     def now(self) -> float:
@@ -188,7 +196,20 @@ class ThreadDriver:
     async def send(self, attempt: Attempt) -> Reply:
         if attempt.tls is not None and attempt.tls.sslsocket_class is not ssl.SSLSocket:
             attempt.tls.__class__ = ssl.SSLContext  # gevent has replaced both classes, and the old ones no longer work
+        if self.uses_pools and (exchange := Exchange(attempt)).route.proxy is None:
+            return exchange.reply(*await self._pools.get(exchange).send(exchange, _interruptible))
+        if self._transport is None:
+            load_httpx()
+            self._transport = Transport()
         return self._transport.send(attempt, _interruptible)
 
     def disconnect(self, endpoint: str | None = None) -> None:
-        self._transport.close(endpoint)
+        self._pools.drop_idle(endpoint)
+        if self._transport is not None:
+            self._transport.close(endpoint)
+
+
+class CommandDriver(ThreadDriver):
+    """The driver of the commands, which send all requests through httpx."""
+
+    uses_pools = False

@@ -23,7 +23,7 @@ from raft_engine.errors import TransportError
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.http import server
 from raft_engine.transport import connecting, listener
-from raftctl.client import connector, transport
+from raftctl.client import blocking_connection, transport
 from tests.operator.kernel import Loop, kernel, sleep, wait_for, wake_all
 
 BALANCER = "127.3.0.1:9101"
@@ -377,7 +377,7 @@ def install():
     connecting.awaited_addresses_of = _unresolved
     Loop.network = network
     listener.Acceptor, server.ManagementServer, httpx.HTTPTransport = Acceptor, Endpoint, Seam
-    connector.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make
+    blocking_connection.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make
     httpx._urls.urlparse = functools.cache(httpx._urls.urlparse)
     in_background = transport.in_background
     transport.in_background = lambda work: work() if kernel.current.process.is_quiet else in_background(work)

@@ -100,6 +100,7 @@ def among_fakes(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     changes on a fake node as real time passes, so raftctl waits on the `clock`.
     """
     monkeypatch.setattr(parallel, "ALONE_S", 600)
+    monkeypatch.setattr("raftctl.keys.threads.ThreadDriver.uses_pools", False)  # the fake nodes stand behind httpx
     monkeypatch.setattr(program, "root", lambda: ROOT)
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
 

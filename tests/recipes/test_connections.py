@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import gc
 import gzip
-import http.client
 import socket
 import ssl
 import subprocess
@@ -22,7 +21,8 @@ from starlette.routing import Mount, Router
 from raft_engine import ConfigError, connect, sync
 from raft_engine.api.call_style import AWAITED, BLOCKING
 from raft_engine.common.net import lookups
-from raft_engine.common.net.pool import NoResponseError, NotSentError, Response, is_readable
+from raft_engine.common.net.exchange import NoResponseError, NotSentError
+from raft_engine.common.net.pool import Response, _Connection, is_readable
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.errors import ForwardToLeader, TransportError
 from raft_engine.recipes import Shared
@@ -218,12 +218,12 @@ def test_a_request_is_one_send_without_delay(server, post, monkeypatch):
 
 @pytest.mark.parametrize("post", [BLOCKING], indirect=True)
 def test_an_interrupted_connection_is_not_used_again(server, post, monkeypatch):
-    def interrupt(_self):
+    def interrupt(*_):
         server.has_request.wait(DEADLINE_S)
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(http.client.HTTPResponse, "begin", interrupt)
+        patch.setattr(_Connection, "read", interrupt)
         with pytest.raises(KeyboardInterrupt):
             post(server.url, b"hang")
     post(server.url)

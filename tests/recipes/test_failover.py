@@ -10,7 +10,8 @@ import pytest
 
 from raft_engine import AsyncShared, ForwardToLeader, connect, watch
 from raft_engine.common.net.awaited_pool import AwaitedPool
-from raft_engine.common.net.pool import NoResponseError, NotSentError, Response
+from raft_engine.common.net.exchange import NoResponseError, NotSentError
+from raft_engine.common.net.pool import Response
 from raft_engine.recipes import watching
 from raft_engine.types.reply import Reply
 from tests.recipes.virtual_time import in_virtual_time, now

@@ -15,7 +15,8 @@ import pytest
 from raft_engine import RaftError, connect, query, sync
 from raft_engine.api import session
 from raft_engine.api.call_style import BLOCKING
-from raft_engine.common.net.pool import BlockingPool, NoResponseError, Response
+from raft_engine.common.net.exchange import NoResponseError
+from raft_engine.common.net.pool import BlockingPool, Response
 from raft_engine.recipes import Shared
 from raft_engine.recipes.client import endpoints, leader_search
 from raft_engine.recipes.client.endpoints import Access, Endpoints

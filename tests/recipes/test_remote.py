@@ -17,7 +17,9 @@ import pytest
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
 from raft_engine.api.call_style import AWAITED
 from raft_engine.common.net.awaited_pool import AwaitedPool
-from raft_engine.common.net.pool import NoResponseError, Response
+from raft_engine.common.net.exchange import NoResponseError
+from raft_engine.common.net.pool import Response
+from raft_engine.common.net.retry_after import retry_after_s
 from raft_engine.errors import TransportError
 from raft_engine.recipes import LockBusy, NotYetSupported, Shared, command, query, while_leading
 from raft_engine.recipes.client import batches
@@ -164,7 +166,7 @@ async def test_a_call_waits_as_a_gateway_asks(start, monkeypatch, header, longes
     _, (url,) = await start()
     shop = connect(Shop, url, timeout_s=120)
     await shop.add("apples", 0)
-    post, pages, pauses_s = AwaitedPool.request, [Response(429, retry_after=header)], []
+    post, pages, pauses_s = AwaitedPool.request, [Response(429, retry_after_s=retry_after_s({"retry-after": header}))], []
 
     async def answer(*arguments):
         return pages.pop() if pages else await post(*arguments)

@@ -9,37 +9,79 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import io
 import math
 import os
 import socket
 import ssl
 import weakref
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextvars import ContextVar
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
+from yarl import URL
 
 from raft_engine.common.net import pool
-from raft_engine.common.net.hosts import host_named
-from raft_engine.common.net.lookups import awaited_addresses_of, why_unresolved
-from raft_engine.common.net.pool import (
-    KEEP_ALIVE_S,
-    KEPT_HEADERS,
-    SEND_BYTES,
-    NoResponseError,
-    NotSentError,
-    Response,
-)
+from raft_engine.common.net.exchange import Exchange, ProtocolError
+from raft_engine.common.net.lookups import awaited_addresses_of
+from raft_engine.common.net.pool import KEEP_ALIVE_S, SEND_BYTES, Head, Pool, lasts_until_close
 
 CLOSE_AFTER_S: Final = 5.0
 """How long the connections of a client stay open after the client was garbage-collected."""
-_TRANSPORTS_OF_REQUEST: Final[ContextVar[list[asyncio.Transport]]] = ContextVar("taken")
-"""The connections that were used for this task's request. `_Connector.connect` fills the list, and
-`AwaitedPool.request` ends by aborting those that are closing.
-"""
+
+
+class _Watch:
+    """Ends the connection of a request whose time is over. aiohttp's own limits cannot grow with a body, or cover sending."""
+
+    def __init__(self, exchange: Exchange) -> None:
+        self.exchange = exchange
+        self.has_expired = False
+        self._connection: aiohttp.connector.Connection | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def begin(self, connection: aiohttp.connector.Connection) -> None:
+        """Take note of the connection on which the request is about to be sent."""
+        self._connection, self._protocol, self._transport = connection, connection.protocol, connection.transport
+        self.exchange.begin_sending()
+        self.restart()
+
+    def restart(self) -> None:
+        """Begin the next wait."""
+        if self._timer is not None:
+            self._timer.cancel()
+        try:
+            self._timer = asyncio.get_running_loop().call_later(self.exchange.left_s(), self._expire)
+        except TimeoutError:
+            self._expire()
+
+    def _expire(self) -> None:
+        if self._connection is not None and self._connection.transport is not None:  # else another request may have it
+            self.has_expired = True
+            _abort(self._connection.transport)
+
+    async def pieces(self) -> AsyncIterator[bytes]:
+        """Yield the body of the request, with a wait for each piece."""
+        body = self.exchange.body
+        for start in range(0, len(body), SEND_BYTES):
+            yield body[start : start + SEND_BYTES]
+            self.restart()
+
+    @property
+    def was_reset(self) -> bool:
+        return self._protocol is not None and isinstance(self._protocol.exception(), OSError)
+
+    def end(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._connection is not None and self._transport is not None and self._transport.is_closing():
+            _abort(self._transport)
+        self._connection = None
+
+
+_watch: Final[ContextVar[_Watch]] = ContextVar("watch")
+"""The watch of this task's request, to which `_Connector.connect` passes the connection."""
 
 
 class _LoopSession(NamedTuple):
@@ -56,66 +98,74 @@ class _LoopSession(NamedTuple):
 _Sessions = dict[asyncio.AbstractEventLoop, _LoopSession]
 
 
-class AwaitedPool:
-    """The connections of each event loop of a process. They are closed when their loop shuts down."""
+class AwaitedPool(Pool):
+    """The connections of each event loop of a process. They are closed when their loop shuts down.
 
-    def __init__(self, tls: ssl.SSLContext) -> None:
+    Args:
+        proxy: The URL of a proxy, through whose tunnels all requests go. They must use https.
+    """
+
+    def __init__(self, tls: ssl.SSLContext | None, proxy: str | None = None) -> None:
         self._tls = tls
+        self._proxy = proxy
         self._sessions: _Sessions = {}
         weakref.finalize(self, _close, self._sessions, os.getpid())
 
-    async def request(
-        self, url: str, target: str, headers: Mapping[str, str], body: bytes, connect_s: float, reply_s: float
-    ) -> Response:
-        """Send a POST like `BlockingPool.request`. aiohttp never repeats a POST.
-
-        Raises:
-            NotSentError: No connection was made, so the request has had no effect.
-            NoResponseError: The request may have arrived, but no complete response came.
-        """
+    async def send(self, exchange: Exchange) -> Head:
+        exchange.check_text()
         session = await self._session()
-        # aiohttp wants a large body as a file. `sock_read` does not limit the time for sending, so such a body
-        # also gets a total timeout.
-        is_large = len(body) > SEND_BYTES
-        data = io.BytesIO(body) if is_large else body
-        total_s = 2 * reply_s if is_large else None
-        # aiohttp rounds a timeout above `ceil_threshold` up to a whole second.
-        timeout = aiohttp.ClientTimeout(total=total_s, connect=connect_s, sock_read=reply_s, ceil_threshold=math.inf)
-
-        transports: list[asyncio.Transport] = []  # `_Connector.connect` adds each connection that it tries
-        _TRANSPORTS_OF_REQUEST.set(transports)
+        watch = _Watch(exchange)
+        before = _watch.set(watch)
         try:
-            async with session.post(url + target, data=data, headers=headers, timeout=timeout, allow_redirects=False) as got:
-                # `KEPT_HEADERS` has the order of the remaining fields of `Response`.
-                return Response(got.status, await got.read(), *map(got.headers.get, KEPT_HEADERS))
-        except aiohttp.ConnectionTimeoutError as error:
-            raise NotSentError(_why_timed_out(url)) from error
-        except (aiohttp.ClientConnectorError, aiohttp.InvalidURL, UnicodeError) as error:
-            raise NotSentError(str(error.__cause__ or error) or "timed out") from error
-        except OSError as error:
-            self.drop_idle()
-            raise NoResponseError(str(error) or "timed out") from error
-        except (aiohttp.ClientError, aiohttp.http.HttpProcessingError) as error:
-            self.drop_idle()
-            error_name = type(error).__name__
+            return await self._send(session, exchange, watch)
+        except (OSError, ValueError, aiohttp.ClientError, aiohttp.http.HttpProcessingError) as error:
+            cause = TimeoutError("timed out") if watch.has_expired else _cause_of(error)
         finally:
-            for transport in transports:
-                if transport.is_closing():
-                    _abort(transport)
-        # The error of the last `except` may show the token. Raising inside that block would keep it as `__context__`.
-        raise NoResponseError(error_name)
+            watch.end()
+            with contextlib.suppress(ValueError):  # the garbage collector ends a coroutine in another context
+                _watch.reset(before)
+        if exchange.began_sending:
+            self.drop_idle()
+        # aiohttp's error may show the token. Raising inside the `except` block would keep it as `__context__`.
+        raise exchange.failure(cause) from cause
+
+    async def _send(self, session: aiohttp.ClientSession, exchange: Exchange, watch: _Watch) -> Head:
+        base, exchange.dialed_host = _parse(exchange.url, self._proxy)
+        is_large = len(exchange.body) > SEND_BYTES
+        async with session.request(
+            exchange.method,
+            URL(base + exchange.target, encoded=True),  # or else an escaped `..` would become a path
+            data=watch.pieces() if is_large else exchange.body or None,
+            headers={**exchange.headers, "content-length": str(len(exchange.body))} if is_large else exchange.headers,
+            # aiohttp rounds a timeout above `ceil_threshold` up to a whole second.
+            timeout=aiohttp.ClientTimeout(connect=exchange.left_s(), ceil_threshold=math.inf),
+            allow_redirects=False,
+            proxy=self._proxy,
+        ) as got:
+            exchange.receive(got.content.read_nowait())
+            while not got.content.at_eof():
+                watch.restart()
+                exchange.receive(await got.content.readany())
+        if lasts_until_close(got.status, got.headers):
+            if watch.has_expired:
+                raise TimeoutError
+            exchange.may_be_cut = watch.was_reset or base.startswith("https")  # asyncio hides whether close_notify came
+        return got.status, got.headers
 
     def drop_idle(self) -> None:
-        """Make the next requests use new connections."""
-        for session, _ in self._sessions.copy().values():
+        """Make the next requests use new connections, and close the idle ones of the running event loop."""
+        for loop, (session, _) in self._sessions.copy().items():
             if isinstance(connector := session.connector, _Connector):
                 connector.generation += 1
+                with contextlib.suppress(RuntimeError):  # no loop is running
+                    if loop is asyncio.get_running_loop():
+                        connector.abort_idle()
 
     async def _session(self) -> aiohttp.ClientSession:
         loop = asyncio.get_running_loop()
         if loop not in self._sessions or self._sessions[loop].session.closed:
             self._forget_closed_loops()
-            generator = _session_of_loop(self._tls)
+            generator = _session_of_loop(self._tls, has_proxy=self._proxy is not None)
             session = await anext(generator)
             self._sessions[loop] = _LoopSession(session, generator)
         return self._sessions[loop].session
@@ -127,12 +177,20 @@ class AwaitedPool:
                 self._sessions.pop(loop, None)
 
 
-def _why_timed_out(url: str) -> str:
-    """Return why no connection was made in time."""
-    with contextlib.suppress(ValueError):
-        if error := why_unresolved(host_named(url)):
-            return str(error)
-    return "timed out"
+@lru_cache(maxsize=64)
+def _parse(url: str, proxy: str | None) -> tuple[str, str]:
+    """Return a URL in its encoded form, and the host to which connections are opened."""
+    return str(URL(url)).rstrip("/"), URL(proxy or url).raw_host or ""
+
+
+def _cause_of(error: Exception) -> Exception:
+    """Return the error of the socket or of TLS behind one of aiohttp, or else an error that shows no secret."""
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return ProtocolError(f"{error.status} {error.message}")
+    cause: BaseException = error
+    while isinstance(cause, aiohttp.ClientError) and cause.__cause__ is not None:
+        cause = cause.__cause__
+    return cause if isinstance(cause, OSError) else ProtocolError(type(error).__name__)
 
 
 def _abort(transport: asyncio.Transport) -> None:
@@ -141,11 +199,26 @@ def _abort(transport: asyncio.Transport) -> None:
         transport.abort()
 
 
-async def _session_of_loop(tls: ssl.SSLContext) -> AsyncGenerator[aiohttp.ClientSession, None]:
+def _discard(connection: aiohttp.connector.Connection) -> None:
+    if connection.transport is not None:
+        _abort(connection.transport)
+    connection.close()
+
+
+@lru_cache(maxsize=1)
+def _system_tls() -> ssl.SSLContext:
+    return ssl.create_default_context()
+
+
+async def _session_of_loop(tls: ssl.SSLContext | None, *, has_proxy: bool) -> AsyncGenerator[aiohttp.ClientSession, None]:
     """Yield a session, whose connections are closed when this generator is dropped or its event loop shuts down."""
-    async with _Connector(tls) as connector:
-        needless = ("accept", "accept-encoding")
-        yield aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar(), skip_auto_headers=needless)
+    async with _Connector(tls, has_proxy=has_proxy) as connector:
+        needless = ("accept", "accept-encoding", "content-type")
+        session = aiohttp.ClientSession(
+            connector=connector, cookie_jar=aiohttp.DummyCookieJar(), skip_auto_headers=needless, auto_decompress=False
+        )
+        session._retry_connection = False  # noqa: SLF001 (aiohttp would repeat a PUT or a DELETE without telling)
+        yield session
 
 
 def _close(sessions: _Sessions, pid: int) -> None:
@@ -191,37 +264,49 @@ class _Connector(aiohttp.TCPConnector):
     aiohttp has no public hook that sees a kept connection before it is used, so pyproject.toml bounds its version.
     """
 
-    def __init__(self, tls: ssl.SSLContext) -> None:
-        super().__init__(ssl=tls, limit=0, keepalive_timeout=KEEP_ALIVE_S, resolver=_Resolver(), use_dns_cache=False)
+    def __init__(self, tls: ssl.SSLContext | None, *, has_proxy: bool) -> None:
+        super().__init__(ssl=tls or True, limit=0, keepalive_timeout=KEEP_ALIVE_S, resolver=_Resolver(), use_dns_cache=False)
+        self._has_proxy = has_proxy
         self.generation = 0
         """Connections of earlier generations are not used again."""
         self._generation_of: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
         """The generation in which each connection was first used."""
 
     async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
-        """Return a new connection, or a kept one that is still usable. Close the other kept ones on the way.
+        """Return a new connection, or a kept one that is still usable. Close the other kept ones on the way."""
+        while not self._is_usable(connection := await super().connect(*args, **kwargs)):
+            _discard(connection)
+        try:
+            _watch.get().begin(connection)
+        except TimeoutError:
+            _discard(connection)
+            raise
+        return connection
 
-        A kept connection is usable if it is of the current generation and has no input. Input on an idle
-        connection means that the server has closed it. A new connection is not checked, because it may have
-        input from the TLS handshake.
+    def _is_usable(self, connection: aiohttp.connector.Connection) -> bool:
+        """Return whether a connection is new, or else is of the current generation and has no input.
+
+        Input on an idle connection means that the server has closed it. A new one may have input from the TLS handshake.
         """
-        while True:
-            connection = await super().connect(*args, **kwargs)
-            if (transport := connection.transport) is not None:
-                _TRANSPORTS_OF_REQUEST.get().append(transport)
+        generation = self._generation_of.get(connection.protocol)
+        if generation is None:
+            self._generation_of[connection.protocol] = self.generation
+            return True
+        if connection.transport is None or generation != self.generation:
+            return False
+        kept_socket = connection.transport.get_extra_info("socket")
+        return kept_socket is not None and (descriptor := kept_socket.fileno()) >= 0 and not pool.is_readable(descriptor)
 
-            generation = self._generation_of.get(connection.protocol)
-            is_new = generation is None
-            if is_new:
-                self._generation_of[connection.protocol] = self.generation
-                return connection
+    def abort_idle(self) -> None:
+        for idle in self._conns.values():
+            for protocol, _ in idle:
+                if protocol.transport is not None:
+                    _abort(protocol.transport)
 
-            if transport is not None and generation == self.generation:
-                kept_socket = transport.get_extra_info("socket")
-                is_open = kept_socket is not None and kept_socket.fileno() >= 0
-                if is_open and not pool.is_readable(kept_socket.fileno()):
-                    return connection
-            connection.close()
+    def _get_ssl_context(self, req: aiohttp.ClientRequest) -> ssl.SSLContext | None:
+        """Verify a proxy with the CAs of the system. aiohttp would use the cluster's, and present the client's certificate."""
+        is_for_proxy = self._has_proxy and req.proxy is None and req.is_ssl()
+        return _system_tls() if is_for_proxy else super()._get_ssl_context(req)
 
     def __del__(self, _warnings: object = None) -> None:
         """Do nothing. aiohttp would log an error, and in a forked child it would end the parent's connections."""

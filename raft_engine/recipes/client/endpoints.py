@@ -26,11 +26,11 @@ from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
 from raft_engine.api.session import AskedToPause
 from raft_engine.common.net.endpoint_urls import endpoint_urls
+from raft_engine.common.net.exchange import NoResponseError, NotSentError
 from raft_engine.common.net.hosts import host_named
 from raft_engine.common.net.lookups import begin_first_lookup
-from raft_engine.common.net.pool import BlockingPool, NoResponseError, NotSentError, Response
+from raft_engine.common.net.pool import BlockingPool, Response
 from raft_engine.common.net.problem_type import is_verdict_of_node
-from raft_engine.common.net.retry_after import retry_after_s
 from raft_engine.common.system.file_stamp import stamp_of
 from raft_engine.common.texts.text import UnreadableTextError, read_text
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials
@@ -193,12 +193,7 @@ class _Link:
         self.stamps = access.stamps()
         self.headers = access.headers()
         has_tls = any(url[:5].lower() == "https" for url in urls)
-        self.credentials: Credentials | None
-        if has_tls:
-            self.credentials, self.tls = access.tls()
-        else:
-            self.credentials = None
-            self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a pool takes a context even if no URL needs one
+        self.credentials, self.tls = access.tls() if has_tls else (None, None)
         self.pool = pool_class(style)(self.tls)
         for url in urls:  # with a slow name server, each change of member would otherwise wait for another look-up
             with contextlib.suppress(ValueError):  # the request to that URL reports the invalid name
@@ -445,8 +440,8 @@ class Endpoints:
             if problem.code:
                 raise _error(url, response.status, problem)
             error = _error_of_page(url, response.status, has_worked=bool(self._cluster))
-            if len(self._urls) == 1 and (pause_s := retry_after_s(response.retry_after)):  # or else another URL is next
-                raise error from AskedToPause(pause_s)
+            if len(self._urls) == 1 and response.retry_after_s:  # or else another URL is next
+                raise error from AskedToPause(response.retry_after_s)
             raise error
         try:
             reply = _decode_reply(response.content)

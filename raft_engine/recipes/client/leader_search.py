@@ -13,7 +13,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raft_engine.common.net.pool import NoResponseError, Response
+from raft_engine.common.net.exchange import NoResponseError
+from raft_engine.common.net.pool import Response
 
 DETOURS: Final = 8
 """A search needs this many replies from followers, so that a short script never starts one."""

@@ -41,7 +41,8 @@ FOUND = HEAD + b"content-length: 1\r\n\r\nv"
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
     """A pause of the process must end neither an attempt nor a kept connection."""
-    monkeypatch.setattr("raftctl.client.transport.KEEP_S", 3600)
+    monkeypatch.setattr("raft_engine.common.net.pool.KEEP_ALIVE_S", 3600)
+    monkeypatch.setattr("raft_engine.common.net.awaited_pool.KEEP_ALIVE_S", 3600)
     monkeypatch.setattr("raftctl.keys.retries._GROWTH", (100,))
     monkeypatch.setenv("no_proxy", "*")
 
@@ -354,18 +355,20 @@ def test_wrong_arguments(options):
 
 PROGRAM = """
 import asyncio, os, sys
-from raftctl.keys import AsyncKeys, Keys
+from raftctl.keys import Keys
 
 keys = Keys(sys.argv[1], timeout_s=60)
 keys.get("parent")
+assert not {"aiohttp", "click", "httpx", "rich"} & {*sys.modules}
 if os.fork() == 0:
     keys.get("child")
     os._exit(0)
 assert os.wait()[1] == 0
+from raftctl.keys import AsyncKeys
 awaited = AsyncKeys(sys.argv[1], timeout_s=60)
 for _ in range(2):
     asyncio.run(awaited.get("loop"))
-print(*{"typer", "starlette", "uvicorn", "aiohttp", "apsw", "raftctl.session", "raft_engine.api"} & {*sys.modules}, end="")
+print(*{"typer", "starlette", "uvicorn", "httpx", "apsw", "raftctl.session", "raft_engine.api"} & {*sys.modules}, end="")
 """
 
 
@@ -382,18 +385,18 @@ from gevent import monkey
 monkey.patch_all()
 import json, os, time
 from raftctl.client.http_types import Reply
-from raftctl.client.connections import Transport
 from raftctl.keys import Keys
+from raftctl.keys.threads import ThreadDriver
 
 sent = []
 
-def send(_transport, attempt, _waiting):
+async def send(_driver, attempt):
     sent.append(attempt.method)
     if attempt.method == "PATCH" and FAILS:
         return Reply(503, {"x-raft-node": "1"}, b"{}")
     return Reply(200, {"x-raft-node": "1"}, json.dumps({"log_id": LOG_ID, "revision": 7}).encode())
 
-Transport.send = send
+ThreadDriver.send = send
 with Keys("http://127.0.0.1:1").register("k", "v", ttl_s=1):
     while "PATCH" not in sent:
         time.sleep(0.01)
