@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
 from urllib.parse import urlencode
 
 from raftctl.client.http_types import Reply
 from raftctl.client.replies import not_an_endpoint
 from raftctl.cluster.models import Value
+
+_ESCAPES: Final = [chr(byte) if bytes([byte]).isalnum() else f"%{byte:02X}" for byte in range(256)]
 
 
 def condition(revision: int | None, *, create: bool) -> dict[str, str]:
@@ -17,7 +20,7 @@ def condition(revision: int | None, *, create: bool) -> dict[str, str]:
 
 def escaped(key: bytes) -> str:
     """Escape everything except letters and digits: a key named `..` must not become a path."""
-    return "".join(chr(byte) if chr(byte).isascii() and chr(byte).isalnum() else f"%{byte:02X}" for byte in key)
+    return key.decode("latin-1").translate(_ESCAPES)
 
 
 def duration(seconds: float) -> str:

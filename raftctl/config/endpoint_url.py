@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from functools import lru_cache
 from typing import Final
 
 from raft_engine.common.net.hosts import host_named, is_loopback
@@ -126,6 +127,7 @@ def has_loopback_host(url: str) -> bool:
     return host_port is not None and is_loopback(host_port[0])
 
 
+@lru_cache(maxsize=64)  # each request asks
 def host_and_port(url: str) -> tuple[str, int] | None:
     """Return where `url` leads, None if it is not an http(s) URL."""
     found = _URL.fullmatch(url)

@@ -310,7 +310,9 @@ class Caller:
             lookup_s=0.0,  # the look-up goes on, and a later attempt gets its answer
         )
         try:
-            with traced(method, url + path, verbose=self.verbose) as line:
+            if not self.verbose:
+                return await self.driver.send(attempt)
+            with traced(method, url + path, verbose=True) as line:
                 reply = await self.driver.send(attempt)
                 line.outcome = f"{reply.status} in"
         except (NotSentError, NoReplyError) as error:

@@ -82,7 +82,7 @@ class Driver(Protocol):
 
     def event(self) -> Event: ...
 
-    async def get_semaphore(self, name: str) -> FairSemaphore:
+    def get_semaphore(self, name: str) -> FairSemaphore:
         """Return the semaphore with this name, for the calls that share connections with the caller."""
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task: ...

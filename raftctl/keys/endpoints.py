@@ -24,7 +24,7 @@ class Endpoints:
     def urls(self) -> list[str]:
         """All URLs, with those last that have failed last."""
         known, failed = self._list_urls(), self._failed
-        return [url for url in known if url not in failed] + [url for url in failed if url in known]
+        return [url for url in known if url not in failed] + [url for url in failed if url in known] if failed else [*known]
 
     @property
     def have_worked(self) -> bool:
@@ -39,7 +39,7 @@ class Endpoints:
 
     def choose(self, _call: Call, retries: Retries) -> str:
         """Return the best URL, and avoid those that the call has just tried."""
-        return min(self.urls, key=lambda url: url in retries.tried)
+        return min(self.urls, key=retries.tried.__contains__)
 
     def cluster_at(self, _url: str) -> str:
         """Return the only cluster for which a URL may be used, or an empty string if the call decides."""

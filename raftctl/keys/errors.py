@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
 from raft_engine.errors import (
@@ -58,10 +56,15 @@ def public(error: CtlError, *, is_read: bool = False) -> RaftError:
     return kind(f"{error.message}; {hint}" if hint else error.message)
 
 
-@contextmanager
-def public_errors(*, is_read: bool = False) -> Iterator[None]:
-    """Raise the `public` exception for a `CtlError` of the block."""
-    try:
-        yield
-    except CtlError as error:
-        raise public(error, is_read=is_read) from None
+class public_errors:  # noqa: N801 (like `contextlib.suppress`; a generator would cost each call more)
+    """Raises the `public` exception for a `CtlError` of the block."""
+
+    def __init__(self, *, is_read: bool = False) -> None:
+        self._is_read = is_read
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, CtlError):
+            raise public(error, is_read=self._is_read) from None

@@ -63,7 +63,7 @@ class AsyncioDriver:
     def event(self) -> Event:
         return _Event()
 
-    async def get_semaphore(self, name: str) -> FairSemaphore:
+    def get_semaphore(self, name: str) -> FairSemaphore:
         by_loop = self._semaphores.get()
         loop = asyncio.get_running_loop()
         if loop not in by_loop:

@@ -177,7 +177,7 @@ class ThreadDriver:
     def event(self) -> Event:
         return _Event()
 
-    async def get_semaphore(self, name: str) -> FairSemaphore:
+    def get_semaphore(self, name: str) -> FairSemaphore:
         return self._semaphores.get().setdefault(name, FairSemaphore())
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:

@@ -213,9 +213,8 @@ def _system_tls() -> ssl.SSLContext:
 async def _session_of_loop(tls: ssl.SSLContext | None, *, has_proxy: bool) -> AsyncGenerator[aiohttp.ClientSession, None]:
     """Yield a session, whose connections are closed when this generator is dropped or its event loop shuts down."""
     async with _Connector(tls, has_proxy=has_proxy) as connector:
-        needless = ("accept", "accept-encoding", "content-type")
         session = aiohttp.ClientSession(
-            connector=connector, cookie_jar=aiohttp.DummyCookieJar(), skip_auto_headers=needless, auto_decompress=False
+            connector=connector, cookie_jar=aiohttp.DummyCookieJar(), request_class=_Request, auto_decompress=False
         )
         session._retry_connection = False  # noqa: SLF001 (aiohttp would repeat a PUT or a DELETE without telling)
         yield session
@@ -238,6 +237,12 @@ def _drop_later(loop: asyncio.AbstractEventLoop, generator: object) -> None:
     last_reference = [generator]
     with contextlib.suppress(RuntimeError):  # the loop is closed
         loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, last_reference.clear)
+
+
+class _Request(aiohttp.ClientRequest):
+    """A request without Accept and Accept-Encoding. The option `skip_auto_headers` would cost each request more."""
+
+    DEFAULT_HEADERS = {}  # noqa: RUF012
 
 
 class _Resolver(AbstractResolver):

@@ -13,8 +13,10 @@ _MAX_S: Final = 60.0
 def retry_after_s(headers: Mapping[str, str]) -> float:
     """Return how long a response asks to wait, or 0 if the header is missing or malformed."""
     text = headers.get("retry-after")
-    if not text or text.isdecimal():
-        return min(float(text or 0), _MAX_S)
+    if not text:
+        return 0.0
+    if text.isdecimal():
+        return min(float(text), _MAX_S)
     from email.utils import parsedate_to_datetime
 
     try:
