@@ -377,7 +377,9 @@ def install():
     connecting.awaited_addresses_of = _unresolved
     Loop.network = network
     listener.Acceptor, server.ManagementServer, httpx.HTTPTransport = Acceptor, Endpoint, Seam
-    blocking_connection.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make
+    blocking_connection.ssl = SimpleNamespace(
+        SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None
+    )  # unused, and slow to make
     httpx._urls.urlparse = functools.cache(httpx._urls.urlparse)
     in_background = transport.in_background
     transport.in_background = lambda work: work() if kernel.current.process.is_quiet else in_background(work)

@@ -193,7 +193,10 @@ class _Link:
         self.stamps = access.stamps()
         self.headers = access.headers()
         has_tls = any(url[:5].lower() == "https" for url in urls)
-        self.credentials, self.tls = access.tls() if has_tls else (None, None)
+        self.credentials: Credentials | None = None
+        self.tls: ssl.SSLContext | None = None
+        if has_tls:
+            self.credentials, self.tls = access.tls()
         self.pool = pool_class(style)(self.tls)
         for url in urls:  # with a slow name server, each change of member would otherwise wait for another look-up
             with contextlib.suppress(ValueError):  # the request to that URL reports the invalid name

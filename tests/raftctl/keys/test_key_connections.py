@@ -3,7 +3,9 @@
 import asyncio
 import contextlib
 import inspect
+import socket
 import ssl
+import struct
 import subprocess
 import sys
 from functools import partial
@@ -14,6 +16,7 @@ from raft_engine.common.tls import read_credentials, server_context
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.http.server import ManagementServer
 from raftctl.client.http import Http
+from raftctl.client.transport import Attempt, NoReplyError, NotSentError, ProxyRefusedError
 from raftctl.config.access_file import AccessFile
 from raftctl.keys import (
     AsyncItems,
@@ -29,6 +32,7 @@ from raftctl.keys import (
     Rejected,
     TransportError,
 )
+from raftctl.keys.threads import run
 from tests.certificates import Authority
 from tests.management.fakes import FakeNode
 from tests.polling import DEADLINE_S
@@ -308,6 +312,116 @@ async def test_a_proxy_does_not_see_the_token(kind, server, authority, monkeypat
     monkeypatch.setenv("no_proxy", "")
     assert await do(kind(proxy.replace("http", "https"), token="s3cret", ca_file=authority.file).get, "k")
     assert ["s3cret" in head for head in server.heads] == [False, True]
+
+
+async def send(keys, url, method="PUT", **options):
+    """Make one attempt with the driver of either client."""
+    step = keys._store.driver.send(Attempt(method, url, "/", **{"timeout_s": DEADLINE_S} | options))
+    return await (step if isinstance(keys, AsyncKeys) else asyncio.to_thread(run, step))
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+async def test_a_write_that_breaks_a_kept_connection_is_in_doubt_and_is_not_repeated(kind, server, method):
+    async def end_at_second(writer):
+        if server.heads[1:]:
+            server.listener.close()
+            writer.close()
+        else:
+            writer.write(FOUND)
+
+    server.answer = end_at_second
+    keys = kind(url := await server.start())
+    await send(keys, url, method)
+    with pytest.raises(NoReplyError):
+        await send(keys, url, method)
+    with pytest.raises(NotSentError, match=r"^connection refused$"):
+        await send(keys, url, method)
+    assert len(server.heads) == 2
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        b"SSH-2.0-OpenSSH\r\n\r\n",
+        HEAD + b"content-length: 10\r\n\r\nshort",
+        HEAD + b"content-length: 9\r\ncontent-length: 4\r\n\r\ndark blue",
+        HEAD + b"content-encoding: gzip\r\ncontent-length: 1\r\n\r\nx",
+        HEAD + b"transfer-encoding: gzip, chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n",
+        HEAD + b"\r\n" + b"x" * 101,
+        HEAD + b"x: " + b"x" * 300_000 + b"\r\ncontent-length: 0\r\n\r\n",
+    ],
+    ids=["not HTTP", "cut", "two lengths", "compressed", "transfer coding", "too long", "long head"],
+)
+async def test_a_bad_reply_leaves_a_write_in_doubt(kind, server, monkeypatch, reply):
+    async def answer(writer):
+        writer.write(reply)
+        writer.close()
+
+    monkeypatch.setattr("raftctl.client.transport.REPLY_BYTES_MAX", 100)
+    server.answer = answer
+    with pytest.raises(NoReplyError):
+        await send(kind(url := await server.start()), url)
+
+
+@pytest.mark.parametrize("end", ["close", "reset", pytest.param("silence", marks=pytest.mark.slow)])
+async def test_only_an_orderly_close_completes_a_reply_without_a_length(kind, server, end):
+    async def answer(writer):
+        writer.write(HEAD + b"\r\nv")
+        if end == "reset":
+            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        if end != "silence":
+            writer.close()
+
+    server.answer = answer
+    keys = kind(url := await server.start())
+    with contextlib.nullcontext() if end == "close" else pytest.raises((NoReplyError, NotSentError)):
+        assert (await send(keys, url, timeout_s=0.2 if end == "silence" else DEADLINE_S)).body == b"v"
+
+
+async def test_a_request_without_time_is_not_sent_on_a_kept_connection(kind, server):
+    keys = kind(url := await server.start())
+    await send(keys, url)
+    with pytest.raises(NotSentError):
+        await send(keys, url, most_s=0.0)
+    await send(keys, url)
+    assert len(server.heads) == 2
+
+
+async def test_a_line_break_in_a_token_is_neither_sent_nor_shown(kind, server):
+    with pytest.raises(NotSentError) as raised:
+        await send(kind(url := await server.start()), url, headers={"authorization": "s3cret\r\nx: y"})
+    assert ("s3cret" in str(raised.value), server.heads) == (False, [])
+
+
+async def test_close_ends_the_idle_connections(kind, server):
+    keys = kind(url := await server.start())
+    await send(keys, url)
+    if inspect.isawaitable(closing := keys.close()):
+        await closing
+    await asyncio.wait_for(server.tasks[0], DEADLINE_S)
+
+
+@pytest.mark.parametrize(("status", "error"), [(407, ProxyRefusedError), (403, NotSentError)])
+async def test_a_write_that_the_proxy_refuses_was_not_sent(kind, server, monkeypatch, status, error):
+    async def refuse(writer):
+        writer.write(b"HTTP/1.1 %d No\r\ncontent-length: 0\r\n\r\n" % status)
+
+    server.answer = refuse
+    proxy = await server.start()
+    monkeypatch.setenv("https_proxy", proxy.replace("//", "//alice:s3cret@"))
+    monkeypatch.setenv("no_proxy", "")
+    with pytest.raises(error, match="HTTPS_PROXY") as raised:
+        await send(kind(proxy), proxy.replace("http", "https"), tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    assert "s3cret" not in f"{raised.value} {raised.value.__cause__}"
+    assert "proxy-authorization: basic " in server.heads[0]
+
+
+async def test_the_clusters_ca_does_not_vouch_for_a_proxy(kind, server, authority, monkeypatch):
+    proxy = await server.start(tls_of(authority))
+    monkeypatch.setenv("https_proxy", proxy)
+    monkeypatch.setenv("no_proxy", "")
+    with pytest.raises(NotSentError, match="CERTIFICATE_VERIFY_FAILED"):
+        await send(kind(proxy), proxy, tls=ssl.create_default_context(cafile=authority.file))
 
 
 async def test_a_context_gives_its_token_and_cluster(kind, server, raftctl):
