@@ -1,6 +1,6 @@
 """What the name of a node's program says about its digests. Nodes and raftctl share this rule.
 
-The name has one of these forms:
+The name begins with `ALGORITHM:`, except on 0.9.0. The rest has one of these forms:
 
 raft_engine.kv/VERSION    the key-value store
 HASH/values               a replicated class
@@ -14,12 +14,22 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
+ALGORITHM: Final = "xxh3-128"
+"""The hash of digests and of copied files. It detects faults, not forgeries. 0.9.0 has other hashes."""
 ENCODING_CAUSE: Final = (
     "either the data differs, or snapshot() gives different bytes for equal states, as pickle and sets do"
 )
 SUPPLY_DIGEST: Final = (
     "to compare the data itself, derive the state machine from SuppliesDigest: docs/embedding.md#comparing-states"
 )
+
+
+def with_algorithm(name: str) -> str:
+    """Return the program of the state machine `name`. Nodes and raftctl 0.9.0 tell two hashes apart only by the program.
+
+    The prefix has no slash, so that 0.9.0 still recognises the forms.
+    """
+    return name and f"{ALGORITHM}:{name}"
 
 
 def hashes_own_snapshot(program: str) -> bool:

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from raft_engine.common.programs import ALGORITHM
 from raft_engine.common.reply_fields import always, never_null
 from raft_engine.common.settings.token_lines import TokenLine, client_of
 from raft_engine.common.status_reply import LogId
@@ -88,21 +89,18 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
 
 class DigestReply(msgspec.Struct, frozen=True, omit_defaults=True):
-    """SHA-256 of the replicated state after applying `index`. `program` identifies the state machine's code.
-    Digests of different programs are not comparable. For a replicated class, `parts` has the digest of each
+    """The hash of the replicated state after applying `index`. `program` identifies the state machine's code
+    and the hash. Digests of different programs are not comparable. For a replicated class, `parts` has the digest of each
     attribute. With `by_file_hash`, the node has taken the digest from the leader, because its own hash of its whole
-    database file equals the leader's. With `by_quick_hash`, it has done so because its `quick_hash` of the state equals
-    the leader's.
+    database file equals the leader's.
     """
 
     index: int
     digest: str
-    algorithm: str = always("sha256")
+    algorithm: str = always(ALGORITHM)
     program: str = always("")
     parts: dict[str, str] = {}
     by_file_hash: bool = False
-    quick_hash: str = ""
-    by_quick_hash: bool = False
 
     def is_comparable(self, other: DigestReply) -> bool:
         """Return whether different digests would mean different data, and not merely different programs or algorithms."""
@@ -110,12 +108,6 @@ class DigestReply(msgspec.Struct, frozen=True, omit_defaults=True):
             return False
         is_either_unknown = not self.program or not other.program
         return is_either_unknown or self.program == other.program
-
-
-class PrepareDigestReply(msgspec.Struct, frozen=True):
-    """`prepared` is false if the state machine is not the key-value store on disk."""
-
-    prepared: bool
 
 
 class CopySource(msgspec.Struct, frozen=True):

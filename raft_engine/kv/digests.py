@@ -14,10 +14,6 @@ One thread computes one digest at a time. After each block of data it chooses ag
 
 A *turn* lasts until the thread's digest is finished, or is no longer its choice. An interrupted digest keeps
 its progress for its next turn.
-
-At the mark that begins a rebuild, only the leader computes SHA-256. A witness reads and verifies as much as at any
-mark, but computes only the quick hash. It is then offered both hashes of the leader, and adopts the SHA-256 if the
-quick hashes are equal. Otherwise it has no digest at that mark, and neither has the node that will be wiped.
 """
 
 from __future__ import annotations
@@ -25,12 +21,15 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
+from contextlib import closing
 from threading import Condition, Thread
 from typing import Final
 
-from raft_engine.common.system.pacer import awaited
-from raft_engine.kv.hashing import Hashes, Hashing, digest_steps
+from xxhash import xxh3_128
+
+from raft_engine.common.system.pacer import awaited, paced
 from raft_engine.kv.known_damage import KnownDamage
+from raft_engine.kv.stream import encode_body
 from raft_engine.kv.views import View
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import LogId
@@ -49,6 +48,16 @@ oldest request is dropped, and its mark counts as not requested.
 """
 
 
+def digest_steps(view: View) -> Generator[None, None, str]:
+    """Read and close the view, yielding after each block, and return its digest in hexadecimal."""
+    hasher = xxh3_128()
+    with closing(view):
+        for block in paced(encode_body(view)):
+            hasher.update(block)
+            yield
+    return hasher.hexdigest()
+
+
 class Digest:
     """The digest of the state after `log_id`. `value` is set when the computation is finished.
 
@@ -57,7 +66,7 @@ class Digest:
     Hold the lock of `Digests` when you call any method except `work`.
     """
 
-    def __init__(self, view: View, damage_count: int, view_s: float, hashing: Hashing = Hashing.SHA256) -> None:
+    def __init__(self, view: View, damage_count: int, view_s: float) -> None:
         self.log_id = view.last_applied
         self.damage_count_at_start = damage_count
         """How often damage had been found before this digest began. A digest that succeeds can refute
@@ -66,14 +75,10 @@ class Digest:
         self.took_s = view_s
         """The time spent on taking the view and on the computation, including the pauses for clients."""
         self.value: Future[str] = Future()
-        """The future of the SHA-256 in hexadecimal. The future is cancelled if the digest is abandoned.
+        """The future of the digest in hexadecimal. The future is cancelled if the digest is abandoned.
 
-        The result is "" if the node has neither computed nor adopted a SHA-256. A later adoption replaces the future.
+        The result is "" if the node has not read its state, because it is about to be wiped.
         """
-        self.quick_hash = ""
-        """The quick hash, once `value` is set, if the node has computed one."""
-        self.is_by_quick_hash = False
-        """Whether `value` is the leader's, for a state whose quick hash equals the leader's."""
         self.parts: dict[str, str] = getattr(view, "parts", {})
         """The digest of each attribute of a replicated class, which the view has filled in once `value` is set.
         A view of the key-value store has no parts.
@@ -84,7 +89,7 @@ class Digest:
         """Whether the thread has begun the computation."""
         self.is_requested = False
         """Whether a caller has requested this digest."""
-        self.is_awaited = Hashing.QUICK in hashing
+        self.is_awaited = False
         """Whether an operator or a transfer waits for this digest, so that its read does not pause for the processors.
         That holds from the start for the mark of a rebuild, and never for the scrub's own reads.
         """
@@ -92,11 +97,11 @@ class Digest:
         """The time from which the wait for a request is counted."""
         self.view: View | None = view
         """The view, until it is released."""
-        self._steps: Generator[None, None, Hashes] | None = digest_steps(view, hashing)
-        """The computation. Each step hashes one block, and the generator returns the hashes at its end."""
+        self._steps: Generator[None, None, str] | None = digest_steps(view)
+        """The computation. Each step hashes one block, and the generator returns the digest at its end."""
 
     def work(self, go_on: Callable[[], bool]) -> str | Exception | None:
-        """Compute while `go_on` returns true. Return the SHA-256, the error, or None if work remains."""
+        """Compute while `go_on` returns true. Return the digest, the error, or None if work remains."""
         steps = self._steps
         assert steps is not None, "a digest that is over has no turn"
         begun = time.monotonic()
@@ -105,9 +110,7 @@ class Digest:
                 while go_on():
                     next(steps)
         except StopIteration as end:
-            hashes: Hashes = end.value
-            self.quick_hash = hashes.quick
-            return hashes.sha256
+            return str(end.value)
         except Exception as error:  # noqa: BLE001 (reported to the caller)
             return error
         finally:
@@ -128,25 +131,6 @@ class Digest:
             self.value.set_exception(outcome)
         else:
             self.value.set_result(outcome)
-
-    def adopt(self, offered: Hashes) -> bool:
-        """Take the SHA-256 of another node if the quick hashes are equal, and return whether they are.
-
-        The read must have succeeded, without computing a SHA-256.
-        """
-        if not self.quick_hash or self.quick_hash != offered.quick:
-            return False
-        self.is_by_quick_hash = True
-        value: Future[str] = Future() if self.is_over else self.value
-        if value.set_running_or_notify_cancel():
-            value.set_result(offered.sha256)
-        self.value = value
-        return True
-
-    @property
-    def awaits_offer(self) -> bool:
-        """Whether the read has succeeded, and has given only a quick hash."""
-        return bool(self.quick_hash) and self.is_over and not self.value.cancelled() and not self.value.result()
 
     def cancel(self) -> None:
         """Cancel the computation."""
@@ -179,10 +163,8 @@ class Digests:
         self._thread: Thread | None = None
         """The thread, which runs while there is a digest to compute or to drop."""
         self._is_closed = False
-        self._offered: dict[LogIndex, Hashes] = {}
-        """The latest offer, which may arrive before its mark is applied or read."""
         self.on_mark: Callable[[Digest], None] | None = None
-        """Called with the digest of each mark, and again if its `value` is replaced. It runs in any thread, and must not block."""
+        """Called with the digest of each mark. It runs in any thread, and must not block."""
 
     def close(self) -> None:
         """Cancel unfinished digests, and let the thread end."""
@@ -191,22 +173,21 @@ class Digests:
             self._abandon_all()
             self._changed.notify_all()
 
-    def mark(self, view: View, value: str = "", *, view_s: float = 0.0, hashing: Hashing = Hashing.SHA256) -> Digest:
+    def mark(self, view: View, value: str | None = None, *, view_s: float = 0.0) -> Digest:
         """Add a mark and return its digest; if there are too many, drop the oldest.
 
         Args:
             view: The state at the mark.
-            value: Its digest, or "" if that has to be computed.
+            value: Its digest, "" for a mark without one, or None if the digest has to be computed.
             view_s: How long it took to take the view.
-            hashing: What to compute. With `NOTHING`, the view is not read.
         """
         with self._changed:
-            newest = Digest(view, self._damage.count, view_s, hashing)
+            newest = Digest(view, self._damage.count, view_s)
             replaced = self._marks.get(view.last_applied.index)  # each of two transfers may mark the same state
             if replaced is not None and not replaced.is_requested:
                 self._abandon(replaced)  # it would never get another turn, and its transfer would wait for ever
             self._marks[view.last_applied.index] = newest
-            if value or hashing is Hashing.NOTHING:
+            if value is not None:
                 newest.value.set_result(value)
                 newest.release_view()
             while len(self._marks) > MARKS_MAX:
@@ -236,17 +217,6 @@ class Digests:
                 self._abandon(digest)
         for view in views:
             view.close()
-
-    def offer(self, index: LogIndex, hashes: Hashes) -> None:
-        """Offer the leader's hashes at a mark. A SHA-256 that this node has, or is computing, is never replaced."""
-        with self._changed:
-            self._offered = {index: hashes}
-            digest = self._marks.get(index)
-            if digest is None or not digest.awaits_offer or not digest.adopt(hashes):
-                return
-            is_newest = digest is self._newest()
-        if is_newest and self.on_mark is not None:
-            self.on_mark(digest)
 
     def ask(self, index: LogIndex) -> Digest | None:
         """Request and return the digest of the mark at `index`.
@@ -389,10 +359,7 @@ class Digests:
             self._damage.record_error(outcome)
         was_cancelled = digest.is_over
         if outcome is not None and not was_cancelled:
-            offered = self._offered.get(digest.log_id.index)
-            is_adopted = outcome == "" and offered is not None and digest.adopt(offered)
-            if not is_adopted:
-                digest.publish(outcome)
+            digest.publish(outcome)
         if digest.is_over:
             digest.release_view()
         self._working = None

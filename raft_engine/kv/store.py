@@ -45,7 +45,6 @@ from raft_engine.kv.commands import (
 from raft_engine.kv.digests import MARK_DATA, Digest, Digests
 from raft_engine.kv.expiring_rows import ExpiryPage
 from raft_engine.kv.fingerprints import IS_HASH_SLOW, fingerprint_of
-from raft_engine.kv.hashing import Hashes
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.plain_puts import collect_puts
 from raft_engine.kv.recent import ChangeWindow, Other
@@ -288,10 +287,6 @@ class KeyValueStore(ABC):
         caller requests may be abandoned, and only the last 8 marks are kept.
         """
         return self._digests.ask(index)
-
-    def offer_digest(self, index: LogIndex, hashes: Hashes) -> None:
-        """Offer the leader's hashes at a mark, at which this store may compute only the quick hash."""
-        self._digests.offer(index, hashes)
 
     def watch_marks(self, on_mark: Callable[[Digest], None]) -> None:
         """Call `on_mark` with the `Digest` of each mark, without waiting for its `value` to be computed.

@@ -9,7 +9,7 @@ chunks anywhere.
 
 Version 2 has the same layout, and says that the store has the long window (`key_window.py`).
 
-The digest is the SHA-256 of the body. The body does not depend on the log, so replaying entries and
+The digest is the XXH3-128 of the body. The body does not depend on the log, so replaying entries and
 restoring a snapshot give the same digest.
 """
 

@@ -30,6 +30,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.programs import ALGORITHM
 from raft_engine.common.system.tasks import Tasks
 from raft_engine.common.system.threads import Workers, in_thread
 from raft_engine.errors import RaftError, SnapshotDeferred, StorageError, TransportError
@@ -169,13 +170,20 @@ class EarlyCopy:
         if leader is None or leader == member.me.node_id or leader not in nodes:
             raise SnapshotDeferred("this node follows no leader")
         identity = member.identity
-        hello = CopyHello(WIRE_VERSION, identity.cluster, identity.cluster_id, identity.node_id, identity.incarnation, index)
+        hello = CopyHello(
+            WIRE_VERSION, identity.cluster, identity.cluster_id, identity.node_id, identity.incarnation, index, ALGORITHM
+        )
         address = member.addresses.raft_address(leader, nodes[leader].raft)
         with closing(await CopyStream.dialed(address, member.tls, leader)) as stream:
-            size_bytes = await stream.ask(hello)
+            reply = await stream.ask(hello)
+            _require_own_algorithm(reply.algorithm)
+            size_bytes = reply.size_bytes
             self._progress = replace(self._progress, size_bytes=size_bytes)
             await self._disk.call(partial(self._file.begin, size_bytes))
             await self._store_parts(stream, size_bytes)
+        # The read-back then reuses the memory of the old database. Fresh memory is slow on some virtual machines.
+        with suppress(RaftError):  # the store is damaged
+            await in_thread(store.drop_cache)
         await self._disk.call(partial(self._file.finish, index))
         self._progress = replace(self._progress, state="ready")
         logger.info("an early copy of the leader's data up to entry %d is ready (%d bytes)", index, size_bytes)
@@ -224,7 +232,14 @@ async def _check_request(member: Member, hello: CopyHello) -> None:
         raise SnapshotDeferred(f"node {hello.node_id} is not a member")
     if not metrics.snapshot_is_point:
         raise SnapshotDeferred("it sends full snapshots, not its database file")
+    _require_own_algorithm(hello.algorithm)
     await raft.wait(APPLIED_WITHIN_S).applied_index_at_least(hello.index)
+
+
+def _require_own_algorithm(algorithm: str) -> None:
+    """Refuse a copy whose hash could not equal the leader's. It would be of no use, and look like a faulty disk."""
+    if algorithm != ALGORITHM:
+        raise SnapshotDeferred("the two nodes run versions with different hashes")
 
 
 async def _send_file(member: Member, held: HeldDatabase, stream: CopyStream) -> None:
@@ -233,7 +248,7 @@ async def _send_file(member: Member, held: HeldDatabase, stream: CopyStream) -> 
         stream.answer(Refused("a long read, such as a backup, keeps part of its data out of the database file"))
         return
     size_bytes = await in_thread(held.size)
-    stream.answer(CopyReply(size_bytes))
+    stream.answer(CopyReply(size_bytes, ALGORITHM))
     pace = Pace(member.config, yields_to_clients=False, is_encrypted=member.tls.loaded is not None)
     offset = 0
     parts_in_flight = 0

@@ -44,7 +44,7 @@ class KeyValueHost(Host):
     """Opens the store on disk or in memory, as the settings say."""
 
     has_store = True
-    program = f"{STATE_MACHINE}/{STREAM_VERSION}"
+    machine_name = f"{STATE_MACHINE}/{STREAM_VERSION}"
 
     def __init__(self) -> None:
         self.forwarded = self._take_forwarded

@@ -22,6 +22,7 @@ import msgspec
 from raft_engine import __version__, is_compiled
 from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
+from raft_engine.common.programs import with_algorithm
 from raft_engine.common.system.threads import in_daemon_thread, in_thread, release_threads
 from raft_engine.core.reporting import removal_alarm
 from raft_engine.kv.expiry import ExpiryCounts
@@ -97,8 +98,13 @@ class Host(ABC):
 
     @property
     @abstractmethod
+    def machine_name(self) -> str:
+        """The name and version of the present state machine."""
+
+    @property
     def program(self) -> str:
-        """The name and version of the present state machine. Only equal programs are compared."""
+        """The state machine and the hash of its digests. Only the digests of equal programs are compared."""
+        return with_algorithm(self.machine_name)
 
     @property
     def version(self) -> str:

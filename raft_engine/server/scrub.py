@@ -313,7 +313,7 @@ class Scrub:
             return DigestAnswer(
                 self._machine.program, is_coming=will_reach_entry, has_passed=self._store.last_applied.index > index
             )
-        if not digest.is_over or digest.awaits_offer:
+        if not digest.is_over:
             return DigestAnswer(self._machine.program, is_coming=True)
         value = "" if digest.value.exception() else digest.value.result()
         return DigestAnswer(self._machine.program, value, parts=digest.parts, version=self._machine.version)
@@ -496,7 +496,7 @@ class Scrub:
         if (error := digest.value.exception()) is not None:
             self._record_read_error(error)
             return {}
-        if not digest.value.result():  # a rebuild has spared this node the SHA-256
+        if not digest.value.result():  # a rebuild has spared this node the read
             return {}
         await in_thread(_write_stamp, self._stamp, self._read_took_s)
         return await self._poll_and_compare(digest)

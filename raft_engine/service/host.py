@@ -99,7 +99,7 @@ class ApplicationHost(Host):
         return self._handle
 
     @property
-    def program(self) -> str:
+    def machine_name(self) -> str:
         return "" if self._machine is None else program_of(self._machine.inner)
 
     @property
@@ -173,7 +173,7 @@ class ApplicationHost(Host):
             return None
         members = outline_of(self.handle).membership.membership.nodes
         needs = await self.handle.look(InThread(lambda _: machine._raft_needs(members)))  # noqa: SLF001 (a subclass may have any public name)
-        return msgspec.structs.replace(needs, program=self.program)
+        return msgspec.structs.replace(needs, program=self.machine_name)
 
     def set_aside(self) -> SetAside | None:
         if (machine := self._running_class()) is None:

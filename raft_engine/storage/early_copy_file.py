@@ -110,6 +110,7 @@ class EarlyCopyFile:
             self._unflushed_bytes += len(data)
             if self._unflushed_bytes >= WRITE_BEHIND_BYTES:
                 self._files.write_behind(descriptor)
+                self._files.drop_cache(descriptor)  # the next parts reuse the memory of those that are on the disk
                 self._unflushed_bytes = 0
 
     def finish(self, index: int) -> None:

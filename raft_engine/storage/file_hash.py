@@ -1,11 +1,12 @@
-"""A quick hash of a whole file, which shows that a copy has the same bytes as its original."""
+"""The hash of a whole file, which shows that a copy has the same bytes as its original."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
 
-from raft_engine.common.quick_hash import QuickHash
+from xxhash import xxh3_128
+
 from raft_engine.common.system.pacer import awaited, paced
 
 _STEP_BYTES: Final = 1024 * 1024
@@ -17,8 +18,8 @@ def file_hash(read: Callable[[int, int], bytes], size_bytes: int) -> str:
     Args:
         read: Returns the bytes at an offset, given their number. It may raise an error to end the work.
     """
-    quick = QuickHash()
+    hasher = xxh3_128()
     with awaited():
         for offset in paced(range(0, size_bytes, _STEP_BYTES)):
-            quick.update(read(offset, min(_STEP_BYTES, size_bytes - offset)))
-    return quick.finish()
+            hasher.update(read(offset, min(_STEP_BYTES, size_bytes - offset)))
+    return hasher.hexdigest()

@@ -78,8 +78,8 @@ class CopyStream:
             raise TransportError(f"{address} cannot be reached: {error.strerror or 'no answer in time'}") from error
         return stream
 
-    async def ask(self, hello: CopyHello) -> int:
-        """Ask for the file, and return its size.
+    async def ask(self, hello: CopyHello) -> CopyReply:
+        """Ask for the file, and return the leader's consent.
 
         Raises:
             TransportError: The leader refuses, or does not answer.
@@ -87,7 +87,7 @@ class CopyStream:
         self._connection.send(encode_handshake(hello))
         reply = decode_reply(await self._next_frame())
         if isinstance(reply, CopyReply):
-            return reply.size_bytes
+            return reply
         reason = reply.reason if isinstance(reply, Refused) else "an unexpected handshake message"
         raise TransportError(f"the leader refused: {reason}")
 

@@ -127,7 +127,10 @@ class StatusHello(msgspec.Struct, frozen=True, tag="status", omit_defaults=True)
 
 
 class CopyHello(msgspec.Struct, frozen=True, tag="copy"):
-    """A member wants the file that the acceptor has reserved at the entry `index`: transport/copy_stream.py."""
+    """A member wants the file that the acceptor has reserved at the entry `index`: transport/copy_stream.py.
+
+    `algorithm` is the hash with which the member will compare that file. 0.9.0 sends none.
+    """
 
     version: int
     cluster: str
@@ -135,6 +138,7 @@ class CopyHello(msgspec.Struct, frozen=True, tag="copy"):
     node_id: NodeId
     incarnation: Incarnation
     index: int
+    algorithm: str = ""
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
@@ -168,9 +172,10 @@ class StatusReply(msgspec.Struct, frozen=True, tag="report"):
 
 
 class CopyReply(msgspec.Struct, frozen=True, tag="file"):
-    """The answer to a CopyHello."""
+    """The answer to a CopyHello, with the acceptor's own `algorithm`."""
 
     size_bytes: int
+    algorithm: str = ""
 
 
 class Refused(msgspec.Struct, frozen=True, tag="refused"):

@@ -32,7 +32,7 @@ class Needs(msgspec.Struct, frozen=True):
     """What a member tells a node that starts with another version of the class.
 
     Attributes:
-        program: The name of the member's state machine, as in a `DigestAnswer`.
+        program: The name of the member's state machine.
         readers: For each filled attribute, all commands. A node of 0.9.0 does not start if it lacks such an attribute.
         filled: The attributes that no longer have their initial values. A member of 0.9.0 reports none.
         has_fingerprints: False for a member of 0.9.0.

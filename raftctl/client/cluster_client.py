@@ -272,20 +272,9 @@ class HttpClusterClient:
     def mark_for_digests(self, *, wait_s: float) -> int:
         return self.barrier([], digest=True, expect=None, wait_s=wait_s).log_id.index
 
-    def prepare_digest(self, node: int, side: str, *, early_copy: bool = False) -> None:
-        """Tell the `source` or the `target` of a rebuild that the next marker entry begins that rebuild."""
-        body = {"side": side, "early_copy": early_copy}
-        self._call(node, "POST", "/v1/digest/prepare", bytes, body)
-
-    def prepare_quick_digest(self, node: int, side: str, *, keep_state: bool = False, early_copy: bool = False) -> bool:
-        """Do the same for a quick comparison, and return whether the node takes part."""
-        body = {"side": side, "quick": True, "keep_state": keep_state, "early_copy": early_copy}
-        return self._call(node, "POST", "/v1/digest/prepare", models.PrepareDigestReply, body).prepared
-
-    def offer_digest(self, node: int, of_source: models.DigestReply) -> None:
-        """Let a witness adopt the source's digest, if its own quick hash is equal."""
-        body = {"index": of_source.index, "digest": of_source.digest, "quick_hash": of_source.quick_hash}
-        self._call(node, "POST", "/v1/digest/offer", bytes, body)
+    def prepare_digest(self, node: int, side: str, **options: bool) -> None:
+        """Tell a node that the next marker entry begins a rebuild. `options` are the other fields of that request."""
+        self._call(node, "POST", "/v1/digest/prepare", bytes, {"side": side, **options})
 
     def early_copy(self, node: int, index: int) -> None:
         """Have a node copy the state that the leader has kept at a marker entry, or keep that copy for longer."""

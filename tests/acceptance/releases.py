@@ -46,8 +46,8 @@ RELEASED = {
 """This version runs beside the last release. It only opens the data of the older ones."""
 
 
-def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:
+def old_raftctl(cluster: Cluster, source: Path, *arguments: str, code: int = 0) -> str:
     command = [sys.executable, "-m", "raftctl", *arguments]
     done = subprocess.run(command, cwd=source, env=cluster.environment(), capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == code, done.stdout + done.stderr
     return done.stdout

@@ -170,5 +170,5 @@ def test_the_main_commands_work_on_nodes_of_the_last_release(make_cluster, relea
         shutil.rmtree(leader.data)
         leader.source = ROOT
         leader.start()
-        cluster.raftctl("rejoin-node", str(leader.node_id), *confirmed)
+        cluster.raftctl("rejoin-node", str(leader.node_id), *confirmed, code=10)
     assert [missing(load, node) for node in cluster] == [[], [], []]

@@ -11,7 +11,6 @@ from raft_engine.errors import StorageFailed
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, pack_blocks
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.digests import AWAITED_MAX, MARK_DATA, MARKS_MAX, Digests
-from raft_engine.kv.hashing import Hashes, Hashing
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import LogIndex
@@ -25,6 +24,12 @@ KEYS = BLOCK_ROWS_MAX + 128
 def mark(log: Log) -> int:
     log.append(MARK_DATA, EntryKind.BLANK)
     return log.store.last_applied.index
+
+
+def test_the_digest_is_the_one_that_every_release_with_this_algorithm_must_compute():
+    log = Log()
+    log.put(b"k", b"v")
+    assert digest(log.store) == "90602def41b7326f99ec410e1fa331cf"
 
 
 def test_a_mark_holds_the_digest_of_its_moment():
@@ -185,38 +190,6 @@ def threads():
     """Returns the threads for digests that were begun in this test and live."""
     others = set(threading.enumerate())
     return lambda: [each for each in threading.enumerate() if each.name == "kv-digest" and each not in others]
-
-
-@pytest.fixture
-def leaders(digests):
-    """The hashes that a leader has for `TwoBlocks`."""
-    marked = digests.mark(TwoBlocks(1), hashing=Hashing.SHA256 | Hashing.QUICK)
-    return Hashes(marked.value.result(20), marked.quick_hash)
-
-
-@pytest.mark.parametrize("is_early", [True, False])
-@pytest.mark.parametrize(("index", "is_equal", "adopts"), [(2, True, True), (2, False, False), (3, True, False)])
-def test_a_witness_adopts_a_digest_only_for_its_own_entry_and_quick_hash(
-    digests, leaders, is_early, index, is_equal, adopts
-):
-    offered = leaders if is_equal else leaders._replace(quick="0" * 32)
-    if is_early:
-        digests.offer(index, offered)
-    witness = digests.mark(TwoBlocks(2), hashing=Hashing.QUICK)
-    if not is_early:
-        assert witness.value.result(20) == ""
-        digests.offer(index, offered)
-    assert (witness.value.result(20), witness.is_by_quick_hash) == (leaders.sha256 if adopts else "", adopts)
-
-
-@pytest.mark.parametrize("hashing", [Hashing.NOTHING, Hashing.SHA256, Hashing.SHA256 | Hashing.QUICK])
-def test_only_a_witness_adopts_a_digest(digests, leaders, hashing):
-    false = leaders._replace(sha256="0" * 64)
-    digests.offer(2, false)
-    marked = digests.mark(TwoBlocks(2), hashing=hashing)
-    marked.value.result(20)
-    digests.offer(2, false)
-    assert marked.value.result() == (leaders.sha256 if hashing else "")
 
 
 def wait_for_the_end_of(found: list[threading.Thread]) -> None:

@@ -62,7 +62,6 @@ async def test_every_change_is_logged_and_no_token(node, client, row, caplog):
     bodies["/v1/node/retire"] = {"confirm_node": 1, "confirm_cluster": "demo", "incarnation": "56c0822f"}
     bodies["/v1/node/remove-retired"] = bodies["/v1/node/restore"]
     bodies["/v1/digest/prepare"] = {"side": "source"}
-    bodies["/v1/digest/offer"] = {"index": 1, "digest": "ab" * 32, "quick_hash": "cd" * 16}
     bodies["/v1/node/early-copy"] = bodies["/v1/node/early-copy-source"] = {"index": 1}
     body = bodies.get(row.path, {"upto": 1, "to": 2, "id": 3, "raft": "127.0.0.1:1", "management": "http://a:1"})
     known = set(row.request.__struct_fields__)

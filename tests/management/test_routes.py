@@ -493,8 +493,6 @@ async def test_a_stopped_engine_is_reported_with_how_to_start_it(node, client, r
     body = {"upto": 1, "to": 2, "enable_tick": True, "id": 4, "voters": [1], "data": "", **MEMBERS["1"]}
     body["calls"] = [{"data": ""}]
     body["side"] = "source"
-    if row.path == "/v1/digest/offer":
-        body = {"index": 1, "digest": "ab" * 32, "quick_hash": "cd" * 16}
     wanted = {name: body[name] for name in body if name in (row.request.__struct_fields__)}
     if row.path == "/v1/init":
         node.failure = Stopped("the engine is stopped")
@@ -625,7 +623,7 @@ async def test_a_barrier_without_a_quorum_in_time_is_504(node, client):
 async def test_a_digest_of_now_names_the_index_it_is_of(node, client):
     node.raft.apply(encode_put(b"k", b"v"))
     body = (await client.get("/v1/digest")).json()
-    assert (body["index"], len(body["digest"]), body["algorithm"]) == (13, 64, "sha256")
+    assert (body["index"], len(body["digest"]), body["algorithm"]) == (13, 32, "xxh3-128")
 
 
 async def test_equal_stores_have_equal_digests_at_a_mark_whatever_came_after(node, client):
@@ -635,7 +633,7 @@ async def test_equal_stores_have_equal_digests_at_a_mark_whatever_came_after(nod
     assert (await client.get("/v1/digest", params={"at": "13"})).json() == {
         "index": 13,
         "digest": marked,
-        "algorithm": "sha256",
+        "algorithm": "xxh3-128",
         "program": "raft_engine.kv/1",
     }
     assert (await client.get("/v1/digest")).json()["digest"] != marked

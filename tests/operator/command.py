@@ -19,7 +19,6 @@ from tests.operator.world import CLUSTER
 _SAME_AS = {"member list": "nodes"}
 _PREPARING = (
     "/v1/digest/prepare",
-    "/v1/digest/offer",
     "/v1/node/early-copy",
     "/v1/node/discard-early-copy",
     "/v1/node/early-copy-source",

@@ -490,7 +490,7 @@ class FakeCluster:
         return self.done(node, "remove_retired")
 
     def _digest(self, _node: int, _body: Json) -> httpx.Response:
-        return httpx.Response(200, json={"index": 101, "digest": DIGEST, "algorithm": "sha256"})
+        return httpx.Response(200, json={"index": 101, "digest": DIGEST, "algorithm": "xxh3-128"})
 
     # -- keys --------------------------------------------------------------------------------------
 

@@ -314,7 +314,7 @@ class RejoinCluster(FakeCluster):
 
     def _digest(self, node: int, _body: Json) -> httpx.Response:
         whole = self.nodes[node]["last_log"] is not None and self.nodes[node]["recovering"] is None
-        return httpx.Response(200, json={"index": self.end, "digest": DIGEST if whole else BROKEN, "algorithm": "sha256"})
+        return httpx.Response(200, json={"index": self.end, "digest": DIGEST if whole else BROKEN, "algorithm": "xxh3-128"})
 
     # -- how it looks ------------------------------------------------------------------------------
 

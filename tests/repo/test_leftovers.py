@@ -9,6 +9,11 @@ from tests.repo.tree import ROOT
 # Each row has a file, the text in it that marks the leftover, and the reason.
 LEFTOVERS = [
     (
+        "raft_engine/lifecycle/early_copy.py",
+        "_require_own_algorithm",
+        "A node of 0.9.0 has another hash of a copied file.",
+    ),
+    (
         "raftctl/keys/listing.py",
         "_read_unknown_ttls",
         "The changes of 0.9.0 have no ttls and no renewals.",

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from raft_engine.common.programs import ALGORITHM
 from raft_engine.errors import TransportError
 from raft_engine.kv.disk import open_views, reserved_file
 from raft_engine.kv.disk.disk_store import DiskStore
@@ -203,13 +204,21 @@ async def test_the_leader_tells_whether_it_keeps_the_file_of_a_copy(rebuild):
     assert not (await rebuild.post(rebuild.leader, "/v1/node/early-copy-source", index=copy["index"]))["kept"]
 
 
+async def test_the_copy_and_its_read_back_reuse_the_memory_of_the_cache(rebuild, monkeypatch):
+    dropped = []
+    monkeypatch.setattr(early_copy_file, "WRITE_BEHIND_BYTES", len(VALUE))
+    monkeypatch.setattr(Files, "drop_cache", lambda _files, fd: dropped.append(Path(f"/proc/self/fd/{fd}").readlink().name))
+    await rebuild.copy()
+    assert [*dict.fromkeys(dropped)] == ["early-copy.tmp", "state-1.db", "state-1.db-wal", f"early-copy-{rebuild.mark}.tmp"]
+
+
 @pytest.fixture
-def bad_disk(monkeypatch):
-    """The first file that leaves the kernel's cache turns out to have a wrong bit in `VALUE`."""
+def bad_disk(monkeypatch, request):
+    """The first file of some name that leaves the kernel's cache turns out to have a wrong bit in `VALUE`."""
     dropped = []
 
     def drop_cache(_files, descriptor):
-        if not dropped:
+        if not dropped and Path(f"/proc/self/fd/{descriptor}").readlink().match(getattr(request, "param", "*")):
             dropped.append(descriptor)
             with Path(f"/proc/self/fd/{descriptor}").open("r+b") as file:
                 os.pwrite(file.fileno(), b"\1", file.read().index(VALUE[:256]))
@@ -217,8 +226,8 @@ def bad_disk(monkeypatch):
     monkeypatch.setattr(Files, "drop_cache", drop_cache)
 
 
-@pytest.mark.usefixtures("bad_disk")
-async def test_the_copy_is_hashed_from_the_disk(rebuild):
+@pytest.mark.parametrize("bad_disk", ["early-copy-*"], indirect=True)
+async def test_the_copy_is_hashed_from_the_disk(rebuild, bad_disk):
     await rebuild.copy()
     await rebuild.wipe()
     assert not await rebuild.finish()
@@ -366,5 +375,7 @@ async def test_only_a_member_gets_the_file(rebuild, field, refusal):
     names = {"cluster": node.cluster, "cluster_id": node.cluster_id, "incarnation": node.incarnation, field: "0" * 32}
     stream = await CopyStream.dialed(rebuild.cluster.files.addresses[rebuild.leader].raft, node.tls, rebuild.leader)
     with pytest.raises(TransportError, match=refusal):
-        await stream.ask(CopyHello(version=WIRE_VERSION, node_id=node.node_id, index=rebuild.mark, **names))
+        await stream.ask(
+            CopyHello(version=WIRE_VERSION, node_id=node.node_id, index=rebuild.mark, algorithm=ALGORITHM, **names)
+        )
     stream.close()

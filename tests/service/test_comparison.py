@@ -123,7 +123,7 @@ async def test_a_supplied_digest_is_compared_instead_of_the_snapshot(started, ma
 
 def test_the_program_says_what_its_digests_cover():
     assert hashes_own_snapshot(program_of(Padded()))
-    assert not any(map(hashes_own_snapshot, ("", KeyValueHost.program, program_of(Digested()), program_of(Lottery()))))
+    assert not any(map(hashes_own_snapshot, ("", KeyValueHost().program, program_of(Digested()), program_of(Lottery()))))
 
 
 async def test_a_node_that_differs_from_the_majority_answers_no_call(started):

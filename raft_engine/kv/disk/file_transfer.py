@@ -42,9 +42,8 @@ from raft_engine.common.system.cleanup import on_error
 from raft_engine.common.system.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.system.pacer import paced
 from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, StorageError
-from raft_engine.kv.digests import Digest
+from raft_engine.kv.digests import Digest, digest_steps
 from raft_engine.kv.disk.disk_view import DiskView
-from raft_engine.kv.hashing import digest_steps
 from raft_engine.kv.sqlite.connections import has_checksums, uri_of
 from raft_engine.kv.sqlite.database import Database, Pinned
 from raft_engine.kv.sqlite.tables import require_cluster, tables_of
@@ -417,7 +416,7 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
                 next(steps)
                 progress(pinned.read_count / max(1, pinned.key_count))
         except StopIteration as end:
-            return str(end.value.sha256)
+            return str(end.value)
 
 
 def _schema(connection: apsw.Connection) -> list[str]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from raft_engine.kv.digests import Digest, Digests
@@ -18,13 +17,12 @@ from raft_engine.kv.disk.layer_writer import LayerWriter
 from raft_engine.kv.disk.open_views import OpenViews
 from raft_engine.kv.disk.reserved_file import ReservedFile
 from raft_engine.kv.disk.state_files import StateFiles
-from raft_engine.kv.hashing import Hashing
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.sqlite.database import Database
 from raft_engine.types.log_id import LogId
 
 PREPARED_S: Final = 60.0
-"""How long `hash_next_mark` holds. A later mark is not that of the rebuild, whose run may have been killed."""
+"""How long `prepare_next_mark` holds. A later mark is not that of the rebuild, whose run may have been killed."""
 
 
 class RebuildSource:
@@ -54,30 +52,30 @@ class RebuildSource:
         self._digests = digests
         self._damage = damage
         self._check = check
-        self._next_hashing = Hashing.SHA256
-        self._next_hashing_until = 0.0
+        self._prepared_until = 0.0
+        self._is_spared = False
 
-    def hash_next_mark(self, hashing: Hashing) -> None:
-        """Choose the hashes of the next mark, which begins a rebuild."""
-        self._next_hashing = hashing
-        self._next_hashing_until = time.monotonic() + PREPARED_S
+    def prepare_next_mark(self, *, is_spared: bool = False) -> None:
+        """Note that the next mark begins a rebuild. A *spared* node will be wiped, and does not read its state there."""
+        self._is_spared = is_spared
+        self._prepared_until = time.monotonic() + PREPARED_S
 
     def apply_mark(self, mark: LogId) -> None:
         """Begin the digest of a mark, and reserve the file if that was asked for."""
-        hashing = self._next_hashing if time.monotonic() < self._next_hashing_until else Hashing.SHA256
-        self._next_hashing = Hashing.SHA256
-        if self._reserved_file.is_wanted or Hashing.QUICK in hashing:
+        is_prepared = time.monotonic() < self._prepared_until
+        self._prepared_until = 0.0
+        if is_prepared or self._reserved_file.is_wanted:
             # A scrub would delay the rebuild's read. Its view would also prevent the checkpoint, and so the early copy.
             self._writer.after_commit(lambda _database: self._digests.drop_background_reads(before=mark.index))
         if self._reserved_file.is_wanted:
-            # `keep` starts the digest of the file, which serves as the mark's digest. A transfer needs its SHA-256.
-            self._reserved_file.keep(self.hold_file_at(mark, hashing | Hashing.SHA256))
-        elif hashing is Hashing.NOTHING:
-            self._digests.mark(DiskView(mark, self._damage), hashing=hashing)  # this view is never opened
+            self._reserved_file.keep(self.hold_file_at(mark))  # starts the digest of the file, which serves as the mark's
+        elif is_prepared and self._is_spared:
+            # Without a mark, the question of another node's scrub would start a read. This view is never opened.
+            self._digests.mark(DiskView(mark, self._damage), "")
         else:
-            self._digests.mark(self._writer.view(mark, checks_structure=True), hashing=hashing)
+            self._digests.mark(self._writer.view(mark, checks_structure=True)).is_awaited = is_prepared
 
-    def hold_file_at(self, last_applied: LogId, hashing: Hashing = Hashing.SHA256) -> HeldDatabase:
+    def hold_file_at(self, last_applied: LogId) -> HeldDatabase:
         """Have the writing thread checkpoint the state at `last_applied` into the file, and take two views of it."""
         self._reserved_file.release()  # its view would prevent the checkpoint
         # The checkpoint and both views wait for the commit of the same layer, so they show the same state.
@@ -90,7 +88,7 @@ class RebuildSource:
             is_in_file=checkpoint,
             files=self._state_files.files,
             for_digest=hashing_view,
-            mark=partial(self._digests.mark, hashing=hashing),  # starts the digest of `hashing_view`
+            mark=self._digests.mark,  # starts the digest of `hashing_view`
             check=self._check,
         )
         self._views.add_transfer_file(held)

@@ -179,22 +179,14 @@ class PrepareDigestRequest(Mutation, frozen=True, kw_only=True):
     With `early_copy`, the source also hashes its database file, so that the target can copy that file before its wipe.
     With `keep_state` set to false, it keeps nothing.
 
-    With `quick`, only the source computes SHA-256, and adds a quick hash. A `witness` computes only the quick hash, and
-    the `target`, which will be rebuilt, reads nothing. This holds for one barrier within a minute.
+    With `spared`, the `target`, which will be rebuilt, reads nothing and has no digest. This holds for one barrier within
+    a minute.
     """
 
     side: Literal["source", "witness", "target"]
     early_copy: bool = False
     keep_state: bool = True
-    quick: bool = False
-
-
-class OfferDigestRequest(Mutation, frozen=True, kw_only=True):
-    """The hashes that the source of a rebuild has returned for the barrier `index`."""
-
-    index: FirstIndex
-    digest: Annotated[str, Meta(pattern="^[0-9a-f]{64}$", max_length=64)]
-    quick_hash: Annotated[str, Meta(pattern="^[0-9a-f]{32}$", max_length=32)]
+    spared: bool = False
 
 
 class EarlyCopyRequest(Mutation, frozen=True, kw_only=True):
@@ -338,10 +330,10 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     limits: HealthLimits | None = None
 
 
-class OfferDigestReply(msgspec.Struct, frozen=True):
-    """The barrier for which the node has noted an offer."""
+class PrepareDigestReply(msgspec.Struct, frozen=True):
+    """`prepared` is false if the state machine is not the key-value store on disk."""
 
-    index: int
+    prepared: bool
 
 
 class ProbeReply(msgspec.Struct, frozen=True):

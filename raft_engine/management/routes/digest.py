@@ -14,7 +14,6 @@ from raft_engine.common.system.pacer import is_reading
 from raft_engine.common.system.threads import in_thread
 from raft_engine.kv.digests import MARK_DATA, MARKS_MAX, Digest
 from raft_engine.kv.disk.disk_store import DiskStore
-from raft_engine.kv.hashing import Hashes, Hashing
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.convert import barrier_reply
 from raft_engine.management.endpoint import LEADER_ONLY, Call, Routes
@@ -27,7 +26,6 @@ from raft_engine.types.ids import LogIndex, NodeId
 from raft_engine.types.outcomes import RefusalCode
 
 _INDEX_MAX: Final = 2**63 - 1
-_QUICK_HASHING: Final = {"source": Hashing.SHA256 | Hashing.QUICK, "witness": Hashing.QUICK, "target": Hashing.NOTHING}
 
 routes: Final = Routes()
 
@@ -59,7 +57,7 @@ async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
 @routes.add(
     "GET /v1/digest",
     Role.READ,
-    "Return the SHA-256 of the current state. With `at`, use the state at that barrier instead.",
+    "Return the digest of the current state. With `at`, use the state at that barrier instead.",
     query=("at", "resume", "wait"),
     replies={200: replies.DigestReply},
     codes=("digest_not_available", "recovering", "timed_out"),
@@ -89,9 +87,7 @@ async def digest(call: Call) -> Reply:
         why = "newer requests replaced this digest before it was computed, or the engine was stopped"
         raise _no_digest(state_digest.log_id.index, why)
     if not value.result():
-        raise _no_digest(
-            state_digest.log_id.index, "a rebuild began there, and this node has not confirmed the leader's digest"
-        )
+        raise _no_digest(state_digest.log_id.index, "a rebuild began there, for which this node was not to read its data")
     if is_of_current_state:
         # The scrub, the periodic check of all data, compares the digests of the nodes at each mark. An idle cluster
         # gets no mark, so let this digest count as one.
@@ -102,8 +98,6 @@ async def digest(call: Call) -> Reply:
         program=context.node.program,
         parts=state_digest.parts,
         by_file_hash=state_digest.is_by_file_hash,
-        quick_hash=state_digest.quick_hash,
-        by_quick_hash=state_digest.is_by_quick_hash,
     )
     return json_reply(reply)
 
@@ -145,7 +139,7 @@ async def _digest_of_mark(call: Call, store: KeyValueStore) -> Digest:
     "POST /v1/digest/prepare",
     Role.OPERATE,
     "Announce that the next barrier with `digest` begins a rebuild. This is optional, and saves the node work.",
-    replies={200: replies.PrepareDigestReply},
+    replies={200: schema.PrepareDigestReply},
     codes=("precondition_failed", "raft_stopped"),
 )
 async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply:
@@ -153,25 +147,11 @@ async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply
     call.context.check_expectation(body.expect)
     store = call.context.node.store
     if not isinstance(store, DiskStore):
-        return json_reply(replies.PrepareDigestReply(prepared=False))
+        return json_reply(schema.PrepareDigestReply(prepared=False))
     if body.side == "source" and body.keep_state:
         store.reserved_file.want_at_next_mark(for_early_copy=body.early_copy)
-    store.source.hash_next_mark(_QUICK_HASHING[body.side] if body.quick else Hashing.SHA256)
-    return json_reply(replies.PrepareDigestReply(prepared=True))
-
-
-@routes.add(
-    "POST /v1/digest/offer",
-    Role.ADMIN,  # a false digest could make the scrub take a node out of service
-    "Offer the source's digest to a `witness`, which adopts it if its own quick hash is equal. `GET /v1/digest` has the result.",
-    replies={200: schema.OfferDigestReply},
-    codes=("precondition_failed", "raft_stopped"),
-)
-async def offer_digest(call: Call, body: schema.OfferDigestRequest) -> Reply:
-    call.context.raft()  # raises if the engine is stopped
-    call.context.check_expectation(body.expect)
-    call.context.node.store.offer_digest(LogIndex(body.index), Hashes(body.digest, body.quick_hash))
-    return json_reply(schema.OfferDigestReply(body.index))
+    store.source.prepare_next_mark(is_spared=body.side == "target" and body.spared)
+    return json_reply(schema.PrepareDigestReply(prepared=True))
 
 
 def _no_digest(index: int, why: str) -> ProblemError:

@@ -29,12 +29,13 @@ import functools
 from collections.abc import Callable, Iterator
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from hashlib import sha256
 from itertools import chain, islice
 from operator import length_hint
 from typing import Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
+
+from xxhash import xxh3_128
 
 from raft_engine.common.system.pacer import ReadPacer
 from raft_engine.recipes.values.exact import frame_of
@@ -83,7 +84,7 @@ class Frozen:
         self._pacer = ReadPacer()
 
     def digest(self) -> str:
-        """Return the SHA-256 in hexadecimal, with pauses for clients. Call this once, in any thread."""
+        """Return the digest in hexadecimal, with pauses for clients. Call this once, in any thread."""
         cyclic = self._hash_acyclic()
         for _ in range(CYCLE_DEPTH):
             # Each round reads only the hashes of the round before, so the order of `cyclic` has no effect.
@@ -148,14 +149,14 @@ class Frozen:
             length = length_hint(item)  # 0 for a number or None
             if length < LONG:
                 return item
-            return ["long", sha256(frame_of([item])).digest()]
+            return ["long", xxh3_128(frame_of([item])).digest()]
         if cls in _LEAVES:
             parts = KINDS[cls].parts(item)
             return [cls.__name__, *map(self._token, parts)]  # such as ["date", 2024, 12, 31]
         return [self._hashes.get(id(item))]  # [None] for a cyclic object in the first round
 
     def _hash_all(self, tokens: Iterator[Any]) -> bytes:
-        hasher = sha256()
+        hasher = xxh3_128()
         while batch := [*islice(tokens, SLICE)]:
             hasher.update(frame_of(batch))
             self._pacer.pause()

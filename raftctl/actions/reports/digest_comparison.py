@@ -414,7 +414,7 @@ def _table(verdict: Comparison) -> Table:
             differs = node in verdict.differing
             rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.BAD if differs else Tone.GOOD), ""])
     index_title = "REVISION" if verdict.is_etcd else "ENTRY"
-    digest_title = "HASH-COMPACTED REVISION" if verdict.is_etcd else "SHA-256 OF THE STATE MACHINE"
+    digest_title = "HASH-COMPACTED REVISION" if verdict.is_etcd else "DIGEST OF THE STATE MACHINE"
     # A narrow table can do without the index: it has 14 digits after a restore, and the sentence below names it too.
     columns = [Column("NODE", right=True), Column(index_title, right=True, spare=1), Column(digest_title)]
     if verdict.missing or verdict.not_comparable:

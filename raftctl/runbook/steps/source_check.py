@@ -7,12 +7,15 @@ So the leader needs a *witness*: another voter without known damage that has the
 that will be rebuilt may be that witness. A comparison counts only in the process that made it, and only for
 the nodes that agreed. So it is repeated after a resume, and under a leader that was not among those nodes.
 
+A node that runs another program cannot be a witness. If two such voters agree, one of them must lead instead.
+
 Source: docs/rejoin.md.
 """
 
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -31,7 +34,6 @@ from raftctl.runbook.steps.digest_proof import digests_at
 from raftctl.runbook.steps.early_copy import EarlyCopy, can_copy_early
 from raftctl.runbook.steps.goal import LEADER_CHANGED, leader_of, retry_on_leader_change
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
-from raftctl.runbook.steps.quick_comparison import QuickComparison
 from raftctl.text import node_list
 
 SOURCE_AGREES: Final = Finding(
@@ -101,7 +103,7 @@ def _last_comparison_holds(run: Run, observed: Observation) -> bool:
     return observed.leader.node_id in run.sources
 
 
-def source_agrees(source: int, digests: dict[int, DigestReply]) -> Agreement:
+def source_agrees(source: int, digests: dict[int, DigestReply], target: int) -> Agreement:
     """Judge the digests of undamaged voters at one position. `source` is the leader.
 
     Without any digests, the finding warns that nothing could be compared.
@@ -112,7 +114,20 @@ def source_agrees(source: int, digests: dict[int, DigestReply]) -> Agreement:
     if len(agreeing) > 1:
         confirmed = replace(SOURCE_AGREES, verdict=Verdict.OK, measured=f"{node_list(agreeing)} have the same data")
         return Agreement(confirmed, agreeing)
-    return Agreement(_no_witness(), agreeing)
+    return Agreement(_better_source(source, digests, target) or _no_witness(), agreeing)
+
+
+def _better_source(source: int, digests: dict[int, DigestReply], target: int) -> Finding | None:
+    """Return the finding for a leader that is alone in its version, if other voters have a witness for their data."""
+    for node in sorted(digests.keys() - {target, *outvoted(digests)}):
+        agreeing = sorted(other for other, reply in digests.items() if reply.digest == digests[node].digest)
+        if len(agreeing) > 1:
+            measured = (
+                f"no voter runs the version of the leader, node {source}, but {node_list(agreeing)} have the same data"
+            )
+            hint = Advice("let one of them lead", Command("trigger transfer-leader", to=node), "then repeat the rebuild")
+            return replace(SOURCE_AGREES, verdict=Verdict.FAIL, measured=measured, hint=hint)
+    return None
 
 
 def _source_differs(source: int, digests: dict[int, DigestReply], agreeing: list[int]) -> Finding:
@@ -143,8 +158,8 @@ def _compare_with_retries(run: Run, target: int, copy: EarlyCopy | None) -> Agre
         return Agreement(replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message), [])
 
 
-def _compare(run: Run, target: int, copy: EarlyCopy | None, *, may_be_quick: bool = True) -> Agreement:
-    """Compare the leader with the undamaged voters. If a quick comparison leaves a node without a digest, a full one decides."""
+def _compare(run: Run, target: int, copy: EarlyCopy | None, *, may_spare: bool = True) -> Agreement:
+    """Compare the leader with the undamaged voters. If a spared target turns out to be needed, compare again with it."""
     if copy is not None:
         copy.discard()  # a copy belongs to the marker entry of one comparison
     observed = run.client.observe(full_timeout_for=ALL_NODES)
@@ -161,31 +176,37 @@ def _compare(run: Run, target: int, copy: EarlyCopy | None, *, may_be_quick: boo
     if copy is not None and source == target:
         copy.postpone(f"node {target} has become the leader")
         copy = None
-    quick = QuickComparison(run, is_allowed=may_be_quick)
+    is_spared = may_spare and _is_worth_preparing(observed) and _is_needless(observed, intact, target)
     if _is_worth_preparing(observed):
-        keep_state = source != target and _can_send_compared_state(observed, target)
-        quick.prepare(source, _sides(observed, intact, target), keep_state=keep_state, early_copy=copy is not None)
+        _prepare(run, observed, witnesses, target, is_spared=is_spared, early_copy=copy is not None)
     try:
-        return source_agrees(source, _digests(run, observed, witnesses, target, copy, quick))
+        return source_agrees(source, _digests(run, observed, witnesses, target, copy), target)
     except CtlError as error:
-        if not quick.sides or error.code != "digest_not_available":
+        if not is_spared or error.code != "digest_not_available":
             raise
-    run.note("not every voter has confirmed the leader's data, so each computes its own digest")
-    return _compare(run, target, copy, may_be_quick=False)
+    run.note(f"not every voter has confirmed the leader's data, so node {target} is compared too")
+    return _compare(run, target, copy, may_spare=False)
 
 
 def _is_worth_preparing(observed: Observation) -> bool:
     return not observed.is_etcd and (leader_of(observed).data_bytes or 0) >= PREPARED_FROM_BYTES
 
 
-def _sides(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
-    """Return the side of each follower: a `witness` reads its data, and the `target` need not."""
-    sides = dict.fromkeys(intact, "witness")
-    status = observed.status(target)
-    if _is_spare_witness(observed, intact, target) or (status is not None and status.is_damaged):
-        sides[target] = "target"
-    sides.pop(leader_of(observed).node_id, None)
-    return sides
+def _prepare(
+    run: Run, observed: Observation, witnesses: list[int], target: int, *, is_spared: bool, early_copy: bool
+) -> None:
+    """Tell the nodes their sides. A node that misses or refuses this merely reads its data later, or once more."""
+    source = leader_of(observed).node_id
+    engine = run.session.engine
+    keep_state = source != target and _can_send_compared_state(observed, target)
+    with suppress(CtlError):
+        engine.prepare_digest(source, "source", keep_state=keep_state, early_copy=early_copy)
+    for node in sorted({*witnesses, target} if is_spared else witnesses):
+        with suppress(CtlError):
+            if is_spared and node == target:
+                engine.prepare_digest(node, "target", spared=True)
+            else:
+                engine.prepare_digest(node, "witness")
 
 
 def expects_early_copy(observed: Observation, target: int) -> bool:
@@ -208,14 +229,17 @@ def _can_send_compared_state(observed: Observation, target: int) -> bool:
     return leader_of(observed).purged is not None  # with a complete log, the leader sends no snapshot
 
 
-def _is_spare_witness(observed: Observation, intact: list[int], target: int) -> bool:
-    """Return whether the target is undamaged, but need not read its data because the others are a majority."""
+def _is_needless(observed: Observation, intact: list[int], target: int) -> bool:
+    """Return whether the target need not read its data, because it is damaged or the other voters are a majority."""
+    status = observed.status(target)
+    if status is None or observed.leads(target):
+        return False
     others = [node for node in intact if node != target]
-    return target in intact and len(others) >= majority(len(observed.membership.voters))
+    return status.is_damaged or (target in intact and len(others) >= majority(len(observed.membership.voters)))
 
 
 def _digests(
-    run: Run, observed: Observation, witnesses: list[int], target: int, copy: EarlyCopy | None, quick: QuickComparison
+    run: Run, observed: Observation, witnesses: list[int], target: int, copy: EarlyCopy | None
 ) -> dict[int, DigestReply]:
     """Return digests of the leader and of witnesses, all at the same position.
 
@@ -231,13 +255,11 @@ def _digests(
     needed = majority(len(observed.membership.voters))
     if copy is not None:
         copy.begin(source, index)
-    digests = _digests_until_majority(run, index, [source, *target_last], needed, copy, quick)
-    quick.check_other_witnesses(index, asked=digests)
-    return digests
+    return _digests_until_majority(run, index, [source, *target_last], needed, copy)
 
 
 def _digests_until_majority(
-    run: Run, index: int, nodes: list[int], needed: int, copy: EarlyCopy | None, quick: QuickComparison
+    run: Run, index: int, nodes: list[int], needed: int, copy: EarlyCopy | None
 ) -> dict[int, DigestReply]:
     """Fetch the digests at an entry until `needed` of them equal the first, which is the leader's. The nodes compute in parallel."""
     source = nodes[0]
@@ -252,8 +274,6 @@ def _digests_until_majority(
             if node == source:  # a leader with a failed disk hands over leadership, so the caller tries again
                 raise CtlError("no_leader", f"the leader cannot read its data: {error.message}") from error
             # A witness that cannot read its data is left out.
-        if node == source:
-            quick.offer(digests[source])
         agreeing = [reply for reply in digests.values() if reply.digest == digests[source].digest]
         if len(agreeing) >= needed:
             break

@@ -16,7 +16,6 @@ from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.disk import disk_store, file_transfer, layer_writer, open_views, reserved_file
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.disk.file_transfer import ArrivingPages, check_database
-from raft_engine.kv.hashing import Hashing
 from raft_engine.kv.sqlite.database import Pinned
 from raft_engine.storage.files import Files
 from raft_engine.types.entry import EntryKind
@@ -474,7 +473,7 @@ def test_the_read_of_a_witness_ends_the_scrub_of_an_idle_log(stores, monkeypatch
     fill(log, b"a")
     scrub = log.store.digest_view()
     assert is_reading.wait(60)
-    log.store.source.hash_next_mark(Hashing.QUICK)
+    log.store.source.prepare_next_mark()
     log.append(MARK_DATA, EntryKind.BLANK)
     log.store.make_durable()
     may_go_on.set()

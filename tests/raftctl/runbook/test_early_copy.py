@@ -89,7 +89,7 @@ def test_the_node_is_stopped_once_its_copy_is_ready_and_that_copy_counts_as_free
     raftctl(LINE)
     assert_rebuilt(cluster)
     assert (cluster.copy_at_stop, DISCARD in cluster.paths) == ("ready", False)
-    assert ("POST", 1, "/v1/digest/prepare", {"side": "source", "early_copy": True}) in cluster.mutations
+    assert ("POST", 1, "/v1/digest/prepare", {"side": "source", "keep_state": True, "early_copy": True}) in cluster.mutations
 
 
 @pytest.mark.slow

@@ -33,12 +33,16 @@ def diverge(cluster, node):
         ("a", "warn"),
         ("a1 b2", "warn"),
         ("a1 b2 c1", "fail"),
+        ("a1 b2 b2", "fail"),
+        ("a1 b2 c2", "warn"),
+        ("a1 b2 a1", "ok"),
+        ("a1 b2 b2 b2 a1", "ok"),
         ("aOrders/0123456789ab/snapshot bOrders/0123456789ab/snapshot", "warn"),
     ],
 )
 def test_the_source_needs_a_witness_and_must_not_be_outvoted(digests, verdict):
     replies = {node: DigestReply(9, one[0], program=one[1:]) for node, one in enumerate(digests.split(), 1)}
-    assert source_agrees(1, replies)[0].verdict == verdict
+    assert source_agrees(1, replies, target=3)[0].verdict == verdict
 
 
 @pytest.mark.parametrize(
@@ -107,10 +111,10 @@ def test_a_new_leader_that_has_not_agreed_is_compared(cluster, raftctl):
 @pytest.mark.parametrize(
     ("prepare", "sides"),
     [
-        (lambda _c: None, {1: "source", 3: "target"}),
-        (lambda c: c.nodes[1].update(purged=None), {3: "target"}),
-        (lambda c: c.nodes[3].update(alarms=[DAMAGE]), {1: "source", 3: "target"}),
-        (lambda c: c.lose(3), {}),
+        (lambda _c: None, {1: "source", 2: "witness", 3: "target"}),
+        (lambda c: c.nodes[1].update(purged=None), {1: "source", 2: "witness", 3: "target"}),
+        (lambda c: c.nodes[3].update(alarms=[DAMAGE]), {1: "source", 2: "witness", 3: "target"}),
+        (lambda c: c.lose(3), {1: "source", 2: "witness"}),
     ],
 )
 def test_nodes_with_much_data_are_prepared_and_may_refuse_that(cluster, raftctl, prepare, sides):
@@ -119,6 +123,5 @@ def test_nodes_with_much_data_are_prepared_and_may_refuse_that(cluster, raftctl,
     diverge(cluster, 1)
     assert raftctl(f"{LINE} -o json", code=5).error["rule_ids"] == ["source-agrees"]
     prepared = [(node, body) for _, node, path, body in cluster.mutations if path == "/v1/digest/prepare"]
-    assert {node: body["side"] for node, body in prepared if "quick" not in body} == sides
-    assert [node for node, body in prepared if "quick" in body] == [1]
+    assert {node: body["side"] for node, body in prepared} == sides
     assert cluster.levers()[-1] == "/v1/barrier"

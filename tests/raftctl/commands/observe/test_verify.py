@@ -14,7 +14,7 @@ from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem, timeout
 
 
 def at(index, digest=DIGEST, **more):
-    return httpx.Response(200, json={"index": index, "digest": digest, "algorithm": "sha256", **more})
+    return httpx.Response(200, json={"index": index, "digest": digest, "algorithm": "xxh3-128", **more})
 
 
 def test_equal_digests_of_nodes_that_rest_are_0_and_nothing_is_written(cluster, raftctl):

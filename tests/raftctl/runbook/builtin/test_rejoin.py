@@ -372,7 +372,7 @@ def test_a_long_read_of_the_snapshot_is_no_stall(cluster, raftctl, clock, reader
 
 @pytest.mark.slow
 def test_unequal_digests_are_14_and_the_node_is_named(cluster, raftctl):
-    other = {"index": 101, "digest": "cd" * 32, "algorithm": "sha256"}
+    other = {"index": 101, "digest": "cd" * 32, "algorithm": "xxh3-128"}
     cluster.answers_later("/v1/digest", httpx.Response(200, json=other), method="GET", node=3)
     assert "3" in raftctl(LINE, code=14).err
 

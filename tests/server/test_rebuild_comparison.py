@@ -1,25 +1,30 @@
-"""raftctl rebuilds a real node, and only the leader computes SHA-256: runbook/steps/quick_comparison.py, kv/digests.py."""
+"""raftctl rebuilds a real node, after the other voters have compared their data: runbook/steps/source_check.py."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import os
+import subprocess
 import sys
 from subprocess import PIPE
 
 import pytest
 
 from raft_engine.common.system import pacer
+from raft_engine.kv import digests
 from raft_engine.kv.disk import rebuild_source
-from raft_engine.kv.hashing import OverlappedHash
 from raft_engine.kv.sqlite.database import Pinned
 from raft_engine.management.routes import digest as routes
+from raft_engine.storage.early_copy_file import EarlyCopyFile
 from raftctl.runbook.steps.source_check import PREPARED_FROM_BYTES
+from tests.kv.database_files import execute
 from tests.polling import until
-from tests.server.node_cluster import Cluster
+from tests.server.node_cluster import ALTER, Cluster
 
 pytestmark = pytest.mark.full
+FLIP = "import os, sys; os.pwrite(os.open(sys.argv[1], os.O_WRONLY), b'?', os.path.getsize(sys.argv[1]) // 2 + 100)"
+FAULTS = ["bytes", "row", "diverged"]
 
 
 class Operated(Cluster):
@@ -32,6 +37,17 @@ class Operated(Cluster):
             await node.raft.trigger.purge_log(node.raft.metrics().snapshot.index)
         self.source = self.leader()
         *_, self.witness, self.target = sorted(self.nodes.keys() - {self.source})
+
+    def spoil(self, node, fault):
+        """Break the checksum of a page, or only that of a row, or none."""
+        if fault == "bytes":
+            self.nodes[node].store.shrink()
+            path = self.database(node)
+            subprocess.run([sys.executable, "-c", FLIP, path], check=True)  # closing the file here would drop SQLite's locks
+        elif fault == "row":
+            self.alter(node, b"k3")
+        else:
+            self.make_differ(node)
 
     async def raftctl(self, *words):
         """Return the exit code and the JSON output."""
@@ -76,30 +92,52 @@ def count_calls(monkeypatch, owner, name):
 
 
 @pytest.mark.parametrize("cluster", [3, 5], indirect=True)
-async def test_one_sha256_gives_every_node_the_digest_of_the_proof(cluster, monkeypatch):
-    hashed = count_calls(monkeypatch, OverlappedHash, "hexdigest")
+async def test_every_voter_but_the_target_reads_its_data_once(cluster, monkeypatch):
+    hashed = count_calls(monkeypatch, digests, "xxh3_128")
     checked = count_calls(monkeypatch, Pinned, "check_structure")
     code, receipt = await cluster.rejoin()
     assert (code, cluster.is_wiped) == (0, True), receipt
     proof = receipt["data"]["proof"]
     code, compared = await cluster.raftctl("verify", "digest", "--at", proof["index"])
     assert (code, compared["data"]["digest"]) == (0, proof["digest"])
-    assert (len(hashed), len(checked)) == (1, len(cluster.nodes) - 1)
-    for node in (cluster.source, cluster.witness):
+    for node in cluster.nodes.keys() - {cluster.target}:
         await until(lambda node=node: (last := cluster.nodes[node].scrub.last) and last.is_in_majority)
+    assert len(hashed) == len(checked) == len(cluster.nodes) - 1
 
     assert (await cluster.raftctl("verify", "digest"))[0] == 0
-    assert len(hashed) >= 1 + len(cluster.nodes)
+    assert len(hashed) >= 2 * len(cluster.nodes) - 1
 
 
-async def test_an_unprepared_witness_confirms_the_leader_at_the_same_mark(cluster, monkeypatch):
-    monkeypatch.setattr(cluster.nodes[cluster.witness].store.source, "hash_next_mark", lambda _hashing: None)
-    hashed = count_calls(monkeypatch, OverlappedHash, "hexdigest")
+async def test_the_question_of_a_scrub_does_not_make_a_spared_target_read(cluster, monkeypatch):
+    hashed = count_calls(monkeypatch, digests, "xxh3_128")
+    await cluster.prepare(cluster.target, "target", spared=True)
+    await cluster.digest_at_new_mark(cluster.target)
+    await until(lambda: (last := cluster.nodes[cluster.source].scrub.last) and last.equal)
+    answer = json.loads(await cluster.nodes[cluster.target].scrub.answer(cluster.nodes[cluster.source].scrub.last.index))
+    assert (answer.keys(), len(hashed)) == ({"program"}, 2)
+    assert not any(map(cluster.alarms, cluster.nodes))
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_wrong_data_on_the_target_is_replaced(cluster, fault):
+    cluster.spoil(cluster.target, fault)
     code, receipt = await cluster.rejoin()
-    assert (code, len(hashed)) == (0, 2), receipt
+    assert (code, (await cluster.raftctl("verify", "digest"))[0]) == (0, 0), receipt
 
 
-@pytest.mark.parametrize("fault", ["damaged", "diverged"])
+async def test_an_altered_row_in_the_targets_copy_is_not_installed(cluster, monkeypatch):
+    def alter_and_hash(file):
+        execute(file._path, ALTER, b"wrong", b"k3")  # every page keeps a valid checksum
+        return own_hash(file)
+
+    own_hash = EarlyCopyFile._own_hash
+    monkeypatch.setattr(EarlyCopyFile, "_own_hash", alter_and_hash)
+    code, receipt = await cluster.rejoin()
+    assert (code, receipt["data"]["evidence"]) == (0, "digest"), receipt
+    assert (await cluster.raftctl("verify", "digest"))[0] == 0
+
+
+@pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("side", ["source", "witness"])
 async def test_wrong_data_on_another_voter_ends_the_run_before_the_wipe(cluster, monkeypatch, side, fault):
     async def answer_after_the_alarm(call, store):
@@ -111,10 +149,7 @@ async def test_wrong_data_on_another_voter_ends_the_run_before_the_wipe(cluster,
 
     node, digest_of_mark = getattr(cluster, side), routes._digest_of_mark
     monkeypatch.setattr(routes, "_digest_of_mark", answer_after_the_alarm)
-    if fault == "damaged":
-        cluster.alter(node, b"k3")
-    else:
-        cluster.make_differ(node)
+    cluster.spoil(node, fault)
     code, reply = await cluster.rejoin()
     assert (code, cluster.is_wiped) == (5, False), reply
     await until(lambda: "state_damaged" in cluster.alarms(node))
@@ -128,12 +163,11 @@ async def test_a_diverged_witness_is_found_although_the_majority_does_not_need_i
 
 
 async def test_the_preparation_of_a_killed_run_holds_for_one_mark_and_expires(cluster, monkeypatch):
-    for side in ("witness", "target"):
-        await cluster.prepare(cluster.witness, side, quick=True)
-        assert (await cluster.digest_at_new_mark(cluster.witness)).json()["code"] == "digest_not_available"
-        assert (await cluster.digest_at_new_mark(cluster.witness)).is_success
+    await cluster.prepare(cluster.witness, "target", spared=True)
+    assert (await cluster.digest_at_new_mark(cluster.witness)).json()["code"] == "digest_not_available"
+    assert (await cluster.digest_at_new_mark(cluster.witness)).is_success
     monkeypatch.setattr(rebuild_source, "PREPARED_S", 0)
-    await cluster.prepare(cluster.witness, "witness", quick=True)
+    await cluster.prepare(cluster.witness, "target", spared=True)
     assert (await cluster.digest_at_new_mark(cluster.witness)).is_success
     assert not cluster.alarms(cluster.witness)
 
@@ -158,7 +192,7 @@ def factors(monkeypatch):
 async def test_the_read_for_a_rebuild_does_not_pause(cluster, factors, side):
     for node in cluster.nodes:
         await cluster.prepare(
-            node, side if node == cluster.source else "target", quick=True, keep_state=True, early_copy=True
+            node, side if node == cluster.source else "target", spared=True, keep_state=True, early_copy=True
         )
     await cluster.digest_at_new_mark(cluster.source)
     assert set(factors) == {0}
