@@ -122,12 +122,30 @@ def error_document(error: CtlError, message: str, hint: Advice, context: str | N
 
 def as_text(value: object, *, indent: int | None = 2) -> str:
     """Return valid JSON. The text is ASCII unless the output is UTF-8. An infinite number becomes null."""
-    is_ascii = any((stream.encoding or "").lower().replace("-", "") != "utf8" for stream in (sys.stdout, sys.stderr))
+    return _escaped(_encoded(value, indent))
+
+
+def as_lines(values: Sequence[object], opening: str, closing: str) -> str:
+    """Return a line for each value, with the value's JSON between `opening` and `closing`."""
+    if not values:
+        return ""
+    between = f"{closing}\n{opening}"
+    return _escaped(f"{opening}{between.join([_encoded(value, None) for value in values])}{closing}\n")
+
+
+def _encoded(value: object, indent: int | None) -> str:
     try:
-        text = json.dumps(value, indent=indent, ensure_ascii=is_ascii, allow_nan=False)
-    except ValueError:
-        return as_text(_with_null_for_infinity(value), indent=indent)
-    return re.sub(_CONTROL_CHARACTERS, lambda match: f"\\u{ord(match[0]):04x}", text)
+        return msgspec.json.format(msgspec.json.encode(value), indent=indent or 0).decode()
+    except (UnicodeEncodeError, TypeError):  # msgspec refuses lone surrogates and subclasses of built-in types
+        return json.dumps(_with_null_for_infinity(value), indent=indent, ensure_ascii=False)
+
+
+def _escaped(text: str) -> str:
+    """Return JSON with an escape for each character that the output cannot show safely."""
+    if text.isascii():
+        return text.replace("\x7f", "\\u007f")
+    is_utf8 = all((stream.encoding or "").lower().replace("-", "") == "utf8" for stream in (sys.stdout, sys.stderr))
+    return re.sub(_CONTROL_CHARACTERS if is_utf8 else r"[^\0-~]+", lambda match: json.dumps(match[0])[1:-1], text)
 
 
 def _with_null_for_infinity(value: object) -> object:

@@ -243,20 +243,19 @@ class Output:
         if self._stdout_error is not None:
             raise self._stdout_error
 
-    def _write_documents(self, kind: str, items: Iterable[object], indent: int | None = None) -> None:
+    def _write_documents(self, kind: str, items: Sequence[object], indent: int | None = None) -> None:
         """Write a document for each item; without an indent, on one line."""
-        name = self._settings.context_name
-        at = document.now()
-        texts = []
-        for item in items:
-            data = document.with_advice(item, self.aim)
-            if self.reports_change:
-                data = document.with_changed(data)
-            whole = document.document(kind, name, data, self.warnings, at)
-            if self.second_try:
-                whole |= document.with_advice({"hint": self.second_try}, self.aim)
-            texts.append(document.as_text(whole, indent=indent) + "\n")
-        self._write("".join(texts))
+        all_data = document.with_advice(list(items), self.aim)
+        if self.reports_change:
+            all_data = [document.with_changed(data) for data in all_data]
+        whole = document.document(kind, self._settings.context_name, _STAND_IN_ITEM, self.warnings, document.now())
+        if self.second_try:
+            whole |= document.with_advice({"hint": self.second_try}, self.aim)
+        if indent is not None:
+            self._write("".join(document.as_text(whole | {"data": data}, indent=indent) + "\n" for data in all_data))
+            return
+        opening, _, closing = document.as_text(whole, indent=None).partition(f'"data": "{_STAND_IN_ITEM}"')
+        self._write(document.as_lines(all_data, f'{opening}"data": ', closing))
 
     def aim(self, hint: Hint) -> Advice:
         """Return the advice, with each recommended command aimed at this command's cluster.
@@ -488,8 +487,8 @@ class Output:
 
 def _as_list_items(items: Sequence[object]) -> str:
     """Return items as JSON, separated by commas and indented for their place in the list of a document."""
-    texts = [_ITEM_INDENT + document.as_text(item, indent=2).replace("\n", _ITEM_INDENT) for item in items]
-    return ",".join(texts)
+    nested = document.as_text([[list(items)]], indent=2)  # as deep as in a document
+    return nested.removeprefix("[\n  [\n    [").removesuffix("\n    ]\n  ]\n]")
 
 
 def _fitted(text: str, stream: TextIO, indent: str | None = None) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import base64
+import binascii
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -338,6 +338,8 @@ def _json_page(page: KeyPage, *, shows_ttls: bool) -> Page:
     rows = page.rows
     ttls = page.ttls()
     items = [item_data(*row) for row in rows]
+    if not ttls and not page.limited:
+        return Page(items)
     for (key, value, _revision), item in zip(rows, items, strict=True):
         if key in ttls or page.limited:  # programs with a limited credential rely on the field in every row
             item["expiring"] = key in ttls
@@ -375,10 +377,10 @@ def show_usage(
 
 def item_data(key: bytes, value: bytes, revision: int) -> dict[str, object]:
     """Return a key with its value and revision, as JSON output has it."""
-    item = _data(key.decode("utf-8", "replace"), value, revision)
-    if _text_if_utf8(key) is None:
-        item["key_base64"] = _base64(key)
-    return item
+    text = _text_if_utf8(key)
+    if text is None:
+        return _data(key.decode("utf-8", "replace"), value, revision) | {"key_base64": _base64(key)}
+    return _data(text, value, revision)
 
 
 def _data(key: str, value: bytes, revision: int) -> dict[str, object]:
@@ -479,4 +481,4 @@ def _text_if_utf8(value: bytes) -> str | None:
 
 
 def _base64(value: bytes) -> str:
-    return base64.b64encode(value).decode()
+    return binascii.b2a_base64(value, newline=False).decode()
