@@ -7,17 +7,20 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftctl.advice import REPORT, Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.recovery import not_identified
 from raftctl.checks.recovery_advice import to_readmit
+from raftctl.cluster import pods
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.cluster.sites import Site, site_among, site_of
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import human_bytes, listed, node_list, printable
+
+_KEEPS_A_COPY: Final = "new-cluster keeps a copy of the old data"
 
 
 def member_rules(
@@ -47,7 +50,7 @@ def member_rules(
 def _to_join_new_cluster(nodes: Sequence[int], statuses: Mapping[int, NodeStatus], cluster_id: str) -> Advice:
     """Return how nodes with other data join the new cluster, which another node has begun."""
     join = EngineCommand("new-cluster", config="node.toml", join=cluster_id)
-    return Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in nodes))
+    return Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in nodes), _KEEPS_A_COPY)
 
 
 def _right_nodes(members: Mapping[int, Address], statuses: Mapping[int, NodeStatus]) -> Finding:
@@ -63,8 +66,7 @@ def _right_nodes(members: Mapping[int, Address], statuses: Mapping[int, NodeStat
 
 def _all_empty(with_other_data: Sequence[int], way_out: Advice) -> Finding:
     measured = node_list(with_other_data, "has data", "have data") if with_other_data else "no node has other data"
-    hint = Advice(way_out, "new-cluster keeps a copy of the old data")
-    return finding("all-empty", not with_other_data, measured, "every node is empty", hint=hint)
+    return finding("all-empty", not with_other_data, measured, "every node is empty", hint=way_out)
 
 
 def _same_cluster(cluster_names: Sequence[str]) -> Finding:
@@ -76,10 +78,13 @@ def _same_cluster(cluster_names: Sequence[str]) -> Finding:
 def _to_restore_over_data(first_site: Site, cluster_names: Sequence[str], file: Path) -> Advice:
     """Return the two ways to use a backup although the nodes have data. `first_site` is that of the first member."""
     keys = Advice("to restore keys into a running cluster", Command("backup restore-keys", file, all=True, dry_run=True))
+    if first_site.pod:  # it cannot read the backup, and its node runs
+        return Advice(keys, f"to give up the data of this cluster, follow {pods.EMPTY}, and repeat this command")
     anew = EngineCommand("new-cluster", config="node.toml", from_=file)
     if first_site.deployment.is_service:  # its user cannot read the operator's files
         anew = anew.with_options(from_="-", confirm=cluster_names[0]).reading(str(file))
-    return Advice(keys, "to start a new cluster, stop all nodes, then run on the first machine", first_site.fit(anew))
+    start = "to start a new cluster, stop all nodes, then run on the first machine"
+    return Advice(keys, start, first_site.fit(anew), _KEEPS_A_COPY)
 
 
 def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: int) -> Finding:

@@ -10,12 +10,16 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from raftctl.advice import Advice, Command, Step, Words
+from raftctl.advice import Advice, Command, Placeholder, Step, Words
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.environment import variable
 
 _FULL_NAME: Final = re.compile(r"(?P<pod>[a-z0-9-]+-\d+)\.[a-z0-9-]+\.(?P<namespace>[a-z0-9-]+)\.svc(?:\..*)?")
 _SHORT_NAME: Final = re.compile(r"(?P<pod>(?P<set>[a-z0-9-]+)-\d+)\.(?P=set)")
 """As in the chart, the Service has the name of the StatefulSet. A machine `db-1.lan` does not match."""
+_UNKNOWN_NAMESPACE: Final = Placeholder("NAMESPACE")
+_HOLD: Final = "/run/raft/hold"
+"""While this file exists, the container of the chart starts no node."""
 
 
 def _section(heading: str) -> str:
@@ -24,6 +28,8 @@ def _section(heading: str) -> str:
 
 REBUILD: Final = _section("Rebuild a node")
 RESTORE: Final = _section("Restore a backup")
+EMPTY: Final = _section("Empty the volumes")
+DEAD_MACHINE: Final = _section("If a machine is dead")
 RECOVER: Final = _section("Recover from a lost majority")
 SETTINGS: Final = _section("Change settings, or upgrade")
 CREDENTIALS: Final = _section("Change certificates and tokens")
@@ -34,15 +40,14 @@ IF_NEW: Final = "if the pod has just started, wait half a minute, until its name
 
 
 class Pod(NamedTuple):
-    """A pod of a StatefulSet. A short name does not tell the namespace."""
+    """A pod, or a workload such as `deploy/raftctl`, for which kubectl chooses one."""
 
     name: str
-    namespace: str | None = None
+    namespace: str
 
     def kubectl(self, *words: str) -> Command:
-        """Return a command of kubectl for the pod's namespace."""
-        namespace_option = ["-n", self.namespace] if self.namespace else []
-        return Words("", "kubectl", *namespace_option, *words)
+        """Return a command of kubectl for the pod's namespace. Another namespace may have a pod of the same name."""
+        return Words("", "kubectl", "-n", self.namespace, *words)
 
     def typed(self, words: Sequence[str], *, asks: bool = False) -> Command:
         """Return a command that runs in the pod. A command that `asks` a question needs a terminal."""
@@ -50,6 +55,16 @@ class Pod(NamedTuple):
             return self.kubectl("exec", "-i", self.name, "--", *words)
         terminal_option = ["-it"] if asks else []
         return self.kubectl("exec", *terminal_option, self.name, "--", *words)
+
+    def while_held(self, node: str, command: Command) -> Advice:
+        """Return the steps that run a command while the pod runs without its node."""
+        hold = self.typed(["sh", "-c", f"touch {_HOLD} && kill 1"])
+        return Advice(f"stop {node}", hold, "when its container has restarted", command, "then", self.to_release)
+
+    @property
+    def to_release(self) -> Command:
+        """The command that lets a held node start."""
+        return self.typed(["rm", _HOLD])
 
     @property
     def to_describe(self) -> Command:
@@ -68,6 +83,7 @@ class Pod(NamedTuple):
             self.to_describe,
             "if there is no such pod, check the number of replicas",
             self.kubectl("get", "statefulset", self.name.rpartition("-")[0]),
+            f"if its kubelet is gone, see {DEAD_MACHINE}",
         )
 
 
@@ -79,8 +95,28 @@ def pod_at(url: str) -> Pod | None:
     if found := _FULL_NAME.fullmatch(host):
         return Pod(found["pod"], found["namespace"])
     if "KUBERNETES_SERVICE_HOST" in os.environ and (found := _SHORT_NAME.fullmatch(host)):
-        return Pod(found["pod"])
+        return Pod(found["pod"], _own_namespace())
     return None
+
+
+def _own_namespace() -> str:
+    """Only the chart tells it. An application's pod may resolve the short names of another namespace than its own."""
+    return variable("NAMESPACE") or _UNKNOWN_NAMESPACE
+
+
+def raftctl_pod() -> Pod | None:
+    """Return the pod in which the operator runs raftctl with `kubectl exec`, if this raftctl runs in a pod of the chart."""
+    workload = variable("WORKLOAD")
+    return Pod(workload, _own_namespace()) if workload else None
+
+
+def is_set_up_for(workload: Pod, url: str) -> bool:
+    """Return whether the chart gives a workload the endpoints and the credentials of the cluster at `url`."""
+    node = pod_at(url)
+    if node is None or node.namespace != workload.namespace:
+        return False
+    stateful_set = node.name.rpartition("-")[0]
+    return workload.name in {f"deploy/{stateful_set}ctl", f"deploy/{stateful_set}-backups"}
 
 
 def with_recovery_in_pods(advice: Advice) -> Advice:

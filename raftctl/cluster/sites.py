@@ -10,7 +10,7 @@ from raft_engine.common.settings.deployment import SAVED_KEYS, SHIPPED, Deployme
 from raft_engine.common.settings.service_layout import SERVICE, SERVICE_DATA
 from raftctl.advice import DIR, FILE, Advice, Command, EngineCommand, OtherCommand, Words
 from raftctl.cluster.models import Address, NodeStatus
-from raftctl.cluster.pods import RECOVER, Pod, pod_at
+from raftctl.cluster.pods import Pod, pod_at
 from raftctl.config.endpoint_url import host_and_port
 
 
@@ -68,8 +68,8 @@ class Site(NamedTuple):
         """Return the steps that run a command on a stopped node. `node` names it in the sentence."""
         if self.deployment.is_service:
             return Advice(f"stop {node}", self.service("stop"), "then", self.fit(command), "then", self.service("start"))
-        if self.pod:
-            return Advice(f"stop {node} inside its pod, as in {RECOVER}", "then", self.fit(command), "then start the node")
+        if pod := self.pod:
+            return pod.while_held(node, self.fit(command))
         return Advice(f"stop {node}, then run on its machine", self.fit(command), "then start the node")
 
 

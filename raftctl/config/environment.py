@@ -30,6 +30,8 @@ VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
     "COLOR": ("auto", "As `--color`."),
     "NO_INPUT": ("", "`1`: as `--no-input`."),
     "DEV_DIR": ("dev below RAFTCTL_STATE", "Directory of the cluster that `raftctl dev up` starts."),
+    "NAMESPACE": ("", "The namespace of the nodes' pods, for the `kubectl` commands in hints. The Helm chart sets it."),
+    "WORKLOAD": ("", "What hints pass to `kubectl exec` to run raftctl, such as deploy/raftctl. The Helm chart sets it."),
     "COMPLETE_OFFLINE": ("", "`1`: tab completion does not contact nodes."),
 }
 """The default and the meaning of each variable, by the variable's name without RAFTCTL_."""

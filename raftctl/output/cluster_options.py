@@ -2,6 +2,8 @@
 
 People copy commands from logs into other shells. So what a variable has chosen is printed as an option too. A variable
 is left out if it holds a secret, or if its option would mean something else than the variable did.
+
+In a pod of the chart, a command is printed with its `kubectl exec`, because the operator sits outside the pod.
 """
 
 from __future__ import annotations
@@ -12,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from raftctl.advice import Command
-from raftctl.command_table import repeated_options, works_on_directory
+from raftctl.cluster.pods import Pod, is_set_up_for, raftctl_pod
+from raftctl.command_table import reaches_cluster, repeated_options, works_on_directory
 from raftctl.config import etcdctl
 from raftctl.config.environment import SECRETS, is_on, variable
 from raftctl.config.paths import config_path, default_config_path
@@ -26,9 +29,28 @@ ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "passw
 def aimed(command: Command, settings: Settings) -> Command:
     """Return a command of raftctl with the options that choose the cluster of `settings`, and give access to it."""
     options = _typed(settings)
-    for name, value in _of_environment(command, settings).items():
-        options[name] = options.get(name) or value
-    return command.on_cluster(repeated_options(command.path, options)).with_config(_config_file(settings))
+    pod = None if _needs_own_files(command) else raftctl_pod()
+    if pod is None or not _has_the_variables(pod, settings):
+        for name, value in _of_environment(command, settings).items():
+            options[name] = options.get(name) or value
+    command = command.on_cluster(repeated_options(command.path, options)).with_config(_config_file(settings))
+    if pod is None:
+        return command
+    # A terminal lets the command ask, but would spoil redirected data.
+    in_pod = pod.typed(command.argv, asks=not command.output_file)
+    return in_pod.into(command.output_file).reading(command.input_file)
+
+
+def _needs_own_files(command: Command) -> bool:
+    """Return whether a command needs the cluster's directory, which no pod has."""
+    return works_on_directory(command.path) and not reaches_cluster(command.path)
+
+
+def _has_the_variables(pod: Pod, settings: Settings) -> bool:
+    """Return whether a new process in the pod reaches the same cluster without options."""
+    with suppress(CtlError):
+        return all(is_set_up_for(pod, url) for url in settings.endpoints)
+    return False
 
 
 def _typed(settings: Settings) -> dict[str, object]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import PurePath
 
 from raft_engine.common.settings.deployment import SHIPPED, Deployment
 from raft_engine.common.settings.service_layout import SERVICE_DATA, SERVICE_USER
@@ -10,6 +11,7 @@ from raftctl.advice import DIR, Advice, Command, EngineCommand, Labelled
 from raftctl.checks.recovery import Choice, Report
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Address
+from raftctl.cluster.pods import raftctl_pod
 from raftctl.cluster.sites import Site
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -47,10 +49,13 @@ def _next_steps(choice: Choice, plan_file: str) -> list[Part]:
         "new-cluster", config="node.toml", plan=plan_file, confirm=choice.cluster, state_machine=served_class
     )
     sites = [_site(choice, report) for report in reports]
-    start_commands = Advice(*(site.service("start") for site in sites))
+    start_commands = Advice(*(site.pod.to_release if site.pod else site.service("start") for site in sites))
     has_services = any(site.deployment.is_service for site in sites)
     install = Command("cluster apply", package=DIR) if has_services else None
     new_cluster_advice = Advice(*(_new_cluster_advice(choice, report, new_cluster, plan_file) for report in reports))
+    if pod := raftctl_pod():
+        fetch = pod.typed(["cat", plan_file]).into(PurePath(plan_file).name)
+        new_cluster_advice = Advice("fetch the plan", fetch, new_cluster_advice)
     return [
         f"The plan is in {plan_file}. Next:",
         Labelled("  1. ", new_cluster_advice),
@@ -76,9 +81,8 @@ def _new_cluster_advice(choice: Choice, report: Report, command: Command, plan_f
     site = _site(choice, report)
     node = f"node {report.node_id}"
     if site.pod:  # a pod cannot read the operator's files
-        return Advice(
-            f"{node}, with a copy of {plan_file} beside kubectl", site.fit(_with_plan_on_stdin(command, plan_file))
-        )
+        copy = PurePath(plan_file).name if raftctl_pod() else plan_file
+        return Advice(f"{node}, with a copy of {copy} beside kubectl", site.fit(_with_plan_on_stdin(command, copy)))
     if not site.deployment.is_service:  # the command reads the file itself
         return Advice(f"on the machine of {node}", site.fit(command))
     # The user of a service cannot read the operator's files either.

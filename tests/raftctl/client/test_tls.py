@@ -125,7 +125,7 @@ def test_an_expired_node(raftctl, authority, node):
 
 
 def test_an_expired_node_in_a_pod(raftctl, authority, node, monkeypatch):
-    monkeypatch.setattr("raftctl.client.tls.pod_at", lambda _url: Pod("raft-0"))  # no pod's name resolves here
+    monkeypatch.setattr("raftctl.client.tls.pod_at", lambda _url: Pod("raft-0", "data"))  # no pod's name resolves here
     _message, hint = distrusted(raftctl, authority, node, authority.node(1, begins=-10 * DAY, ends=-4 * DAY))
     assert mentions(hint, "raftctl cert renew node-1", "Kubernetes secret")
 
