@@ -59,6 +59,11 @@ def _values() -> Schema:
         "podSecurityContext": {"type": "object"},
         "containerSecurityContext": {"type": "object"},
         "toolResources": resources,
+        "selectBy": {"enum": ["auto", "own", "app"]},
+        "service": _some_keys(type={"enum": ["ClusterIP", "NodePort", "LoadBalancer"]}, annotations=_LABELS),
+        "networkPolicy": _some_keys(enabled=_FLAG, clients=_list({"type": "object", "minProperties": 1})),
+        "topologySpreadConstraints": _list({"type": "object", "required": ["maxSkew", "topologyKey", "whenUnsatisfiable"]}),
+        **dict.fromkeys(("extraEnv", "extraVolumes", "extraVolumeMounts"), _list({"type": "object", "required": ["name"]})),
         "enabled": _FLAG,  # the usual condition of a parent chart
         "global": {"type": "object"},  # Helm adds this value to a chart that another chart includes
     }
@@ -82,7 +87,7 @@ def _values() -> Schema:
         clusterDomain=_text(_NAME),
         extraNames=_list(_text("[-A-Za-z0-9.:]+")),
         backup=_object(
-            enabled=_FLAG,
+            {"enabled": {"type": ["boolean", "null"]}},  # only false ends the backups of a release
             schedule=schedule,
             keep={"type": "integer", "minimum": 1, "maximum": 10000},
             keepWithin=_text("[1-9][0-9]*[hd]"),

@@ -20,15 +20,16 @@ TEMPLATES: Final = {
     Path("deploy/kubernetes/raftctl.yaml"): ["raftctl.yaml", "setup.yaml"],
     Path("deploy/kubernetes/optional/doctor-fix.yaml"): ["repair.yaml"],
     Path("deploy/kubernetes/optional/backup.yaml"): ["backup.yaml"],
+    Path("deploy/kubernetes/optional/network-policy.yaml"): ["network-policy.yaml"],
 }
 _VALUES: Final = (
-    "image=raft-engine,cluster=orders,repair.enabled=true,backup.enabled=true,"
+    "image=raft-engine,cluster=orders,repair.enabled=true,backup.enabled=true,networkPolicy.enabled=true,"
     "existingSecrets.nodes=raft,existingSecrets.raftctl=raftctl"
 )
 _SHARED: Final = (
     "values.yaml",
     *(f"templates/_{name}.tpl" for name in ("helpers", "job", "node")),
-    *(f"files/{name}.py" for name in ("release", "setup")),
+    *(f"files/{name}.py" for name in ("release", "setup", "tokens")),
 )
 
 

@@ -1,10 +1,13 @@
-# Generated from deploy/helm/raft (71b5ddd438ef). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (b6625d9fdd40). docs/kubernetes.md says how to use your copy.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: raft}
 spec:
   maxUnavailable: 1
-  selector: {matchLabels: {app: raft}}
+  selector:
+    matchLabels:
+      app: raft
+      # raft-engine/node-of: raft
 ---
 # Pods of an earlier version read this file when they restart. So other settings belong in SETTINGS below.
 apiVersion: v1
@@ -35,7 +38,9 @@ metadata: {name: raft, labels: {app: raft}}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: raft}
+  selector:
+    app: raft
+    # raft-engine/node-of: raft
   ports:
     - {name: management, port: 9101}
     - {name: raft, port: 9201}
@@ -43,9 +48,14 @@ spec:
 # The address for applications, which leads only to ready pods.
 apiVersion: v1
 kind: Service
-metadata: {name: raft-client, labels: {app: raft-client}}
+metadata:
+  name: raft-client
+  labels: {app: raft-client}
 spec:
-  selector: {app: raft}
+  type: ClusterIP
+  selector:
+    app: raft
+    # raft-engine/node-of: raft
   ports:
     - {name: management, port: 9101}
 ---
@@ -58,13 +68,14 @@ spec:
   podManagementPolicy: Parallel  # no pod is ready before a majority runs
   minReadySeconds: 10  # from Kubernetes 1.34 on, a pod that fails soon after its start halts a rollout
   updateStrategy: {type: RollingUpdate}
-  selector: {matchLabels: {app: raft}}
+  selector: {matchLabels: {app: raft}}  # Kubernetes refuses to change it
   template:
     metadata:
       labels:
         app: raft
+        raft-engine/node-of: raft
       annotations:
-        raft-engine/template: 570fab0420f5e0e0
+        raft-engine/template: 7d03bf1c43bd6d16
     spec:
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
@@ -80,10 +91,10 @@ spec:
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: raft}, matchExpressions: [{key: raft-engine/may-share, operator: DoesNotExist}]}}
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchExpressions: [{key: statefulset.kubernetes.io/pod-name, operator: In, values: [raft-0, raft-1, raft-2, raft-3, raft-4, raft-5, raft-6, raft-7, raft-8]}, {key: raft-engine/may-share, operator: DoesNotExist}]}}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
-              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: raft}}}
+              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchExpressions: [{key: statefulset.kubernetes.io/pod-name, operator: In, values: [raft-0, raft-1, raft-2, raft-3, raft-4, raft-5, raft-6, raft-7, raft-8]}]}}
       containers:
         - name: node
           image: raft-engine
@@ -114,6 +125,7 @@ spec:
             - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}
             - {name: RAFT_ENGINE_STAY_ON_FULL_DISK, value: "1"}
             - {name: RAFTCTL_STATE, value: /tmp/raftctl}  # for raftctl in this pod, whose root is read-only
+            - {name: RAFTCTL_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
           ports:
             - {name: management, containerPort: 9101}
             - {name: raft, containerPort: 9201}

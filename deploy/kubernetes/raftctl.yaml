@@ -1,4 +1,22 @@
-# Generated from deploy/helm/raft (3ee68f194008). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (e6d3bb6eef53). docs/kubernetes.md says how to use your copy.
+# No pod runs with this account. An operator lends it to /scripts/tokens.py, which changes the tokens of the nodes.
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: raft-tokens}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: raft-tokens}
+rules:
+  - {apiGroups: [""], resources: [secrets], verbs: [get, patch], resourceNames: [raft]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: raft-tokens}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: raft-tokens}
+subjects: [{kind: ServiceAccount, name: raft-tokens}]
+---
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -22,6 +40,15 @@ spec:
         runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
+      tolerations:
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 20
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 20
       containers:
         - name: raftctl
           image: raft-engine
@@ -39,6 +66,10 @@ spec:
             - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
             - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
             - {name: RAFTCTL_STATE, value: /operator/state}
+            - {name: no_proxy, value: "*"}
+            - {name: RAFTCTL_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: RAFTCTL_WORKLOAD, value: deploy/raftctl}
+            - {name: NODE_SECRET, value: "raft"}
           resources:
             requests:
               cpu: 10m
@@ -47,10 +78,18 @@ spec:
             - {name: secret, mountPath: /etc/raftctl, readOnly: true}
             - {name: work, mountPath: /operator}
             - {name: tmp, mountPath: /tmp}
+            - {name: scripts, mountPath: /scripts, readOnly: true}
+            - {name: kubernetes, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       volumes:
         - {name: secret, secret: {secretName: raftctl, defaultMode: 0440}}
         - {name: work, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
+        - {name: scripts, configMap: {name: raft-setup, optional: true}}
+        - name: kubernetes
+          projected:
+            sources:
+              - configMap: {name: kube-root-ca.crt, optional: true}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -61,7 +100,7 @@ kind: ConfigMap
 metadata: {"annotations":{},"labels":{"app":"raft-setup"},"name":"raft-setup"}
 data:
   release.py: |
-    """What the Jobs of the chart share: the values of their release, its objects in Kubernetes, and raftctl."""
+    """What the scripts of the chart share: the values of their release, its objects in Kubernetes, and raftctl."""
   
     from __future__ import annotations
   
@@ -87,8 +126,9 @@ data:
     class Release:
         """The values that the template passes in the variable RELEASE.
   
-        `name` begins the names of all objects, and `settings` is the end of node.toml. Only the guard gets `pod_template`,
-        the hash of the nodes' pod template, and `keeps_apart`, which says whether that template forbids sharing a machine.
+        `name` begins the names of all objects, and `settings` is the end of node.toml. Only the guard gets the fields that
+        have defaults. `pod_template` is the hash of the nodes' pod template, and `keeps_apart` says whether that template forbids
+        sharing a machine. With `selects_own_label`, the Services reach only pods that have the chart's own label.
         """
   
         name: str
@@ -105,6 +145,9 @@ data:
         extra_names: list[str]
         pod_template: str = ""
         keeps_apart: bool = False
+        selects_own_label: bool = False
+        storage_size: str = ""
+        storage_class: str = ""
   
         @property
         def marker(self) -> str:
@@ -125,6 +168,12 @@ data:
         def host(self, node_id: int) -> str:
             return f"{self.pod(node_id)}.{self.name}"
   
+        def names(self, node_id: int, namespace: str) -> list[str]:
+            """Return the names that the certificate of a node must have. Of your own certificates, only `extra_names` are asked."""
+            endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{self.cluster_domain}")
+            hosts = (self.host(node_id), f"{self.name}-client") if self.makes_secrets else ()
+            return [*(host + ending for host in hosts for ending in endings), *self.extra_names]
+  
   
     def id_of_class(name: str) -> str:
         """Return the name that a class of this image has in backups. A renamed class keeps it."""
@@ -138,14 +187,19 @@ data:
   
   
     class Kubernetes:
-        """The objects of the Job's namespace. Any unexpected reply raises an exception, which fails the Job."""
+        """The objects of the pod's namespace. Any unexpected reply raises an exception, which fails the script.
   
-        def __init__(self) -> None:
+        Without a `token`, requests have that of the pod's account.
+        """
+  
+        def __init__(self, token: str = "") -> None:
+            self._token = token
             self.namespace = (ACCOUNT / "namespace").read_text().strip()
             host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
             trust = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
             trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the CAs of older clusters lack extensions that Python 3.13 requires
-            self._client = httpx.Client(base_url=httpx.URL(scheme="https", host=host, port=port), verify=trust, timeout=30)
+            url = httpx.URL(scheme="https", host=host, port=port)
+            self._client = httpx.Client(base_url=url, verify=trust, timeout=30, trust_env=False)  # a platform may set a proxy
   
         def get(self, kind: str, name: str) -> dict[str, Any] | None:
             """Return an object, or None if it does not exist."""
@@ -159,11 +213,30 @@ data:
                 reply.raise_for_status()
                 print(f"created {kind}/{name}")
   
+        def change_secret(self, secret: dict[str, Any], data: dict[str, str]) -> bool:
+            """Change some keys of a secret. Return False, and change nothing, if it has changed since it was read."""
+            patch = {"metadata": {"resourceVersion": secret["metadata"]["resourceVersion"]}, "data": data}
+            reply = self._request("PATCH", "secrets", f"/{secret['metadata']['name']}", patch)
+            return reply.status_code != HTTPStatus.CONFLICT and reply.raise_for_status().is_success
+  
         def _request(self, method: str, kind: str, rest: str, body: object = None) -> httpx.Response:
-            token = (ACCOUNT / "token").read_text().strip()  # the kubelet replaces it every hour
+            token = self._token or (ACCOUNT / "token").read_text().strip()  # the kubelet replaces it every hour
             group = "apis/apps/v1" if kind == "statefulsets" else "api/v1"
             path = f"/{group}/namespaces/{self.namespace}/{kind}{rest}"
-            return self._client.request(method, path, json=body, headers={"Authorization": f"Bearer {token}"})
+            form = "application/merge-patch+json" if method == "PATCH" else "application/json"
+            return self._client.request(
+                method, path, json=body, headers={"Authorization": f"Bearer {token}", "Content-Type": form}
+            )
+  
+  
+    def kubectl(words: str) -> str:
+        """Return a command for the operator, whose current namespace may have a release of the same name."""
+        return f"kubectl -n {os.environ['RAFTCTL_NAMESPACE']} {words}"
+  
+  
+    def raftctl(words: str) -> str:
+        """Return the command with which the operator runs raftctl in its pod."""
+        return kubectl(f"exec -it {os.environ['RAFTCTL_WORKLOAD']} -- raftctl {words}")
   
   
     def why_secrets_are_needed(release: Release, kubernetes: Kubernetes) -> str:
@@ -239,6 +312,7 @@ data:
         id_of_class,
         log_in,
         nodes,
+        raftctl,
         this_release,
         why_secrets_are_needed,
     )
@@ -255,7 +329,7 @@ data:
                     sys.exit(f"error: {why}")
                 print(why)  # another program may be about to create them
             print(f"Nothing to do: the ConfigMap {release.marker} records that the cluster was formed.")
-            print("If all volumes are lost, restore a backup. For an empty cluster, run: raftctl init")
+            print(f"If all volumes are lost, restore a backup. For an empty cluster, run: {raftctl('init')}")
             return
         if release.makes_secrets:
             create_secrets(release, kubernetes)
@@ -301,12 +375,9 @@ data:
   
         Each possible node gets a certificate now, so that growing changes no secret.
         """
-        endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{release.cluster_domain}")
-        shared = [*(f"{release.name}-client{ending}" for ending in endings), *release.extra_names]
-        own = [f"{node}={','.join(release.host(node) + ending for ending in endings)}" for node in range(1, NODES_MAX + 1)]
         commands = [
             ["cert", "ca", "--domain", release.cluster],
-            ["cert", "node", *own, *(f"--host={host}" for host in shared)],
+            ["cert", "node", *(f"{node}={','.join(release.names(node, namespace))}" for node in range(1, NODES_MAX + 1))],
             ["token", "create", "admin", "raftctl"],
             ["token", "create", "write", "app"],
             ["token", "create", "monitor", "prometheus"],
@@ -347,6 +418,74 @@ data:
   
     if __name__ == "__main__":
         set_up(this_release(), Kubernetes())
+  tokens.py: |
+    """Runs `raftctl token` on the secret of the nodes. It runs in the raftctl pod, so no key leaves Kubernetes.
+  
+        kubectl -n NAMESPACE create token raft-tokens |
+            kubectl -n NAMESPACE exec -i deploy/raftctl -- python /scripts/tokens.py create write shop
+  
+    Standard input is the token of the account that may change the secret. A new token is printed as the manifest of a secret,
+    and only after the nodes' secret has its hash. So a killed script leaves at most the hash of a token that is lost.
+    """
+  
+    from __future__ import annotations
+  
+    import base64
+    import json
+    import os
+    import re
+    import subprocess
+    import sys
+    import tempfile
+    from pathlib import Path
+  
+    from release import Kubernetes
+  
+  
+    def run(kubernetes: Kubernetes, name: str, arguments: list[str]) -> str:
+        """Change the secret `name`, and return the text for standard output. Start again if another program changed it first."""
+        while True:
+            secret = kubernetes.get("secrets", name)
+            if secret is None:
+                sys.exit(f'error: the secret {name} is missing; follow "Replace lost secrets" in docs/kubernetes.md')
+            tokens, output = _run_on_copy(secret["data"], name, arguments)
+            if tokens == secret["data"]["tokens"]:
+                return output
+            if kubernetes.change_secret(secret, {"tokens": tokens}):
+                print(f"The secret {name} has changed. The nodes typically load it within two minutes.", file=sys.stderr)
+                return output
+  
+  
+    def _run_on_copy(data: dict[str, str], name: str, arguments: list[str]) -> tuple[str, str]:
+        """Return the new tokens file in base64, and the text for standard output."""
+        with tempfile.TemporaryDirectory() as directory:
+            folder = Path(directory, "certs")
+            folder.mkdir(0o700)
+            for key in ("ca.crt", "tokens"):
+                (folder / key).write_bytes(base64.b64decode(data[key]))
+            command = ["raftctl", "--quiet", "token", *arguments]
+            done = subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, text=True, check=False)
+            if done.returncode:
+                sys.exit(done.returncode)
+            created = next(Path(directory).glob("*.token"), None)
+            output = _manifest(name, created, data["ca.crt"]) if created else done.stdout
+            return base64.b64encode((folder / "tokens").read_bytes()).decode(), output
+  
+  
+    def _manifest(name: str, token: Path, authority: str) -> str:
+        owner = re.sub(r"[^a-z0-9]+", "-", token.stem.lower()).strip("-")
+        data = {"ca.crt": authority, "token": base64.b64encode(token.read_bytes().strip()).decode()}
+        return (
+            json.dumps({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": f"{name}-token-{owner}"}, "data": data})
+            + "\n"
+        )
+  
+  
+    if __name__ == "__main__":
+        account = "" if sys.stdin.isatty() else sys.stdin.read().strip()
+        if not account:
+            sys.exit('error: standard input has no token of Kubernetes; see "Give an application a token" in docs/kubernetes.md')
+        sys.stdout.write(run(Kubernetes(account), os.environ["NODE_SECRET"], sys.argv[1:]))
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -366,7 +505,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   labels: {app: raft-setup}
-  name: raft-setup-1f19d2dc
+  name: raft-setup-16e18ac8
 spec:
   ttlSecondsAfterFinished: 0
   template:
@@ -402,6 +541,9 @@ spec:
             - {name: RELEASE, value: "{\"admin_secret\":\"raftctl\",\"cluster\":\"orders\",\"cluster_domain\":\"cluster.local\",\"extra_names\":[],\"helm_release\":\"raft\",\"init\":true,\"makes_secrets\":false,\"name\":\"raft\",\"node_secret\":\"raft\",\"paused\":false,\"replicas\":3,\"settings\":\"\\n[kv]\\nforward_writes = true\"}"}
             - {name: RAFTCTL_ENDPOINT, value: "https://raft-0.raft:9101,https://raft-1.raft:9101,https://raft-2.raft:9101"}
             - {name: RAFTCTL_STATE, value: /tmp/state}
+            - {name: no_proxy, value: "*"}
+            - {name: RAFTCTL_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: RAFTCTL_WORKLOAD, value: deploy/raftctl}
           resources:
             requests:
               cpu: 10m

@@ -53,7 +53,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.target }} is a member of {{ $labels.job }}, but Prometheus has no metrics of it"
-          action: raftctl doctor; on Kubernetes, kubectl describe pod; if the node runs, add it to the scrape job
+          action: raftctl doctor; on Kubernetes, kubectl -n NAMESPACE describe pod; if the node runs, add it to the scrape job
       - alert: RaftNodeCutOff
         # A node without raft_node_info raises RaftNodeDown or RaftNodeMissing.
         expr: |

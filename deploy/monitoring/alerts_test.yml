@@ -284,7 +284,7 @@ tests:
           - exp_labels: {severity: warning, job: orders, target: "2"}
             exp_annotations:
               summary: Node 2 is a member of orders, but Prometheus has no metrics of it
-              action: raftctl doctor; on Kubernetes, kubectl describe pod; if the node runs, add it to the scrape job
+              action: raftctl doctor; on Kubernetes, kubectl -n NAMESPACE describe pod; if the node runs, add it to the scrape job
       - {eval_time: 8m, alertname: RaftClusterDown}
       - {eval_time: 8m, alertname: RaftNoTargets}
       - eval_time: 20m
@@ -313,4 +313,4 @@ tests:
           - exp_labels: {severity: warning, job: orders, target: "4"}
             exp_annotations:
               summary: Node 4 is a member of orders, but Prometheus has no metrics of it
-              action: raftctl doctor; on Kubernetes, kubectl describe pod; if the node runs, add it to the scrape job
+              action: raftctl doctor; on Kubernetes, kubectl -n NAMESPACE describe pod; if the node runs, add it to the scrape job

@@ -13,6 +13,7 @@ from types import ModuleType, SimpleNamespace
 
 FILES = Path(__file__).resolve().parents[2] / "deploy/helm/raft/files"
 MARKER = ("configmaps", "raft-formed")
+CLAIM = {"resources": {"requests": {"storage": "10Gi"}}}
 SECRETS = ("raft-ca", "raft", "raftctl", "raft-client", "raft-monitor")
 
 
@@ -31,6 +32,12 @@ class Template:
     hash: str | None
     fails_on: frozenset[int] = frozenset()
     """The nodes that cannot start with it."""
+    has_own_label: bool = True
+
+    @property
+    def metadata(self):
+        labels = {"labels": {"raft-engine/node-of": "raft"}} if self.has_own_label else {}
+        return labels | ({"annotations": {"raft-engine/template": self.hash}} if self.hash else {})
 
 
 @dataclass
@@ -86,7 +93,12 @@ class Platform:
         fields = [{"manager": name, "fieldsV1": {"f:spec": {"f:template": {"f:spec": {}}}}} for name in self.managers]
         return {
             "metadata": {"generation": 2, "managedFields": fields},
-            "spec": {"replicas": self.replicas, "updateStrategy": {"type": "OnDelete" if self.paused else "RollingUpdate"}},
+            "spec": {
+                "replicas": self.replicas,
+                "updateStrategy": {"type": "OnDelete" if self.paused else "RollingUpdate"},
+                "template": {"metadata": self.template.metadata},
+                "volumeClaimTemplates": [{"spec": CLAIM}],
+            },
             "status": {"observedGeneration": 2, "updatedReplicas": list(self.pods.values()).count(self.template)},
         }
 
@@ -95,7 +107,7 @@ class Platform:
             return None
         state = "running" if self.runs(node) or node in self.silent else "waiting"
         return {
-            "metadata": {"annotations": {"raft-engine/template": self.pods[node].hash}} if self.pods[node].hash else {},
+            "metadata": self.pods[node].metadata,
             "spec": {"nodeName": self.machines[node]} if node in self.machines else {},
             "status": {
                 "conditions": [{"type": "Ready", "status": str(self.is_ready(node))}],
@@ -107,7 +119,7 @@ class Platform:
         self.template, self.replicas, self.paused = template, replicas, paused
         self.pods = {node: self.pods.get(node, template) for node in range(1, replicas + 1)}
         for node in self.pods:
-            self.objects["persistentvolumeclaims", f"data-raft-{node - 1}"] = {"status": {"phase": "Bound"}}
+            self.objects["persistentvolumeclaims", f"data-raft-{node - 1}"] = {"spec": CLAIM, "status": {"phase": "Bound"}}
         self.roll()
 
     def roll(self):
@@ -188,7 +200,10 @@ def load_jobs(platform: Platform, monkeypatch, directory: Path) -> SimpleNamespa
     """Return the scripts as modules that ask `platform` and never pause. The real `raft-engine` checks the settings."""
     monkeypatch.chdir(directory)
     monkeypatch.setenv("PATH", f"{sys.prefix}/bin:{os.environ['PATH']}")
-    jobs = SimpleNamespace(**{name: load(name, monkeypatch) for name in ("release", "rollout", "guard", "setup")})
+    monkeypatch.setenv("RAFTCTL_NAMESPACE", platform.namespace)
+    monkeypatch.setenv("RAFTCTL_WORKLOAD", "deploy/raftctl")
+    scripts = ("release", "rollout", "lasting", "guard", "setup", "tokens")
+    jobs = SimpleNamespace(**{name: load(name, monkeypatch) for name in scripts})
     jobs.rollout.time = jobs.setup.time = SimpleNamespace(sleep=lambda _seconds: None)
     for script in (jobs.guard, jobs.setup):
         script.nodes = platform.nodes

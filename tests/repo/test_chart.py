@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import tomllib
 from pathlib import Path
@@ -28,6 +29,13 @@ EVERYTHING = {
     "tolerations": [{"key": "data", "operator": "Exists"}],
     "backup": {"enabled": True},
     "repair": {"enabled": True},
+    "selectBy": "own",
+    "service": {"type": "LoadBalancer", "annotations": {"example.com/internal": "true"}},
+    "networkPolicy": {"enabled": True, "clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
+    "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}],
+    "extraEnv": [{"name": "TZ", "value": "UTC"}],
+    "extraVolumes": [{"name": "rules", "configMap": {"name": "rules"}}],
+    "extraVolumeMounts": [{"name": "rules", "mountPath": "/rules"}],
 }
 OWN_SECRETS = {"existingSecrets": {"nodes": "mine", "raftctl": "my-admin"}}
 
@@ -54,7 +62,6 @@ def test_the_manifests_keep_the_fields_that_kubernetes_cannot_change():
             "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
         },
         "Service/raft": {"clusterIP": "None"},
-        "PodDisruptionBudget/raft": {"selector": {"matchLabels": {"app": "raft"}}},
         "Deployment/raftctl": {"selector": {"matchLabels": {"app": "raftctl"}}},
     }
     assert {name: {key: objects[name]["spec"][key] for key in fields} for name, fields in released.items()} == released
@@ -104,6 +111,22 @@ def test_kubernetes_takes_the_chart(values):
 
 
 @pytest.mark.full
+def test_the_values_of_the_service_and_of_the_nodes_arrive():
+    objects = render(EVERYTHING)
+    service, pod = objects["Service/raft-client"], objects["StatefulSet/raft"]["spec"]["template"]["spec"]
+    (container,), (spread,) = pod["containers"], pod["topologySpreadConstraints"]
+    assert spread.pop("labelSelector") == objects["NetworkPolicy/raft"]["spec"]["podSelector"]
+    arrived = {
+        "service": {"type": service["spec"]["type"], "annotations": service["metadata"]["annotations"]},
+        "topologySpreadConstraints": [spread],
+        "extraEnv": container["env"][-1:],
+        "extraVolumes": pod["volumes"][-1:],
+        "extraVolumeMounts": container["volumeMounts"][-1:],
+    }
+    assert arrived == {key: EVERYTHING[key] for key in arrived}
+
+
+@pytest.mark.full
 def test_two_releases_share_no_object():
     assert not render(EVERYTHING, "red").keys() & render(EVERYTHING, "blue").keys()
 
@@ -116,8 +139,10 @@ def test_rendering_again_gives_the_same_objects_and_no_secret():
 
 
 @pytest.mark.full
-def test_no_job_may_change_or_delete_an_object():
-    rules = [rule for one in render({}).values() if one["kind"] == "Role" for rule in one["rules"]]
+def test_no_pod_may_change_or_delete_an_object():
+    objects = render(EVERYTHING)
+    accounts = set(re.findall(r'"serviceAccountName": "([\w-]+)"', json.dumps(objects)))
+    rules = [rule for account in accounts for rule in objects[f"Role/{account}"]["rules"]]
     assert {verb for rule in rules for verb in rule["verbs"]} == {"get", "create"}
     assert all(rule["resourceNames"] for rule in rules if "get" in rule["verbs"])
 
@@ -200,6 +225,9 @@ def test_the_operator_of_prometheus_gets_the_alerts_and_their_label():
         ({"toolResources": {"limits": {"memory": 64}}}, "toolResources.limits.memory=64 is no size"),
         ({"cluster": "a" * 64}, "at most 63 characters"),
         ({"podLabels": {"app": "shop"}}, "podLabels cannot set the label app"),
+        ({"extraEnv": [{"name": "SETTINGS"}]}, "extraEnv cannot have the name SETTINGS"),
+        ({"extraVolumes": [{"name": "data"}]}, "extraVolumes cannot have the name data"),
+        ({"service": {"type": "ExternalName"}}, "type"),
         ({"fullnameOverride": "a.b"}, "fullnameOverride"),
         ({"enabled": False}, "condition: raft.enabled"),
         ({"backup": {"keep": 0}}, "keep"),

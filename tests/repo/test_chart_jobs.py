@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import itertools
 import json
+import os
+import subprocess
 import sys
 from dataclasses import replace
 
+import httpx
 import pytest
 
 from raft_engine.common.certificates import read_certificates
 from raftctl.errors import ExitCode
-from tests.repo.chart_stand_ins import FILES, MARKER, SECRETS, KilledError, Platform, Template, load, load_jobs
+from tests.repo.chart_stand_ins import CLAIM, FILES, MARKER, SECRETS, KilledError, Platform, Template, load, load_jobs
 from tests.service.served_classes import RENAMED, SHOP
 
 OLD, NEW, BAD = Template("old"), Template("new"), Template("bad", fails_on=frozenset(range(1, 10)))
 UNMARKED = Template(None)
+RELEASED = Template("released", has_own_label=False)
 THREE = dict.fromkeys((1, 2, 3), "voter")
 FIVE = dict.fromkeys((1, 2, 3, 4, 5), "voter")
 
@@ -59,6 +64,7 @@ def release(jobs):
         extra_names=["kv.example.com"],
         pod_template=NEW.hash,
         keeps_apart=True,
+        storage_size="10Gi",
     )
 
 
@@ -195,6 +201,7 @@ def start(platform, pods, **state):
 
 
 BACK = {"pod_template": OLD.hash}
+OWN = {"selects_own_label": True}
 SHARED = {"machines": {1: "a", 2: "b", 3: "a"}}
 CHANGES = {
     # the pods, the rest of the state, the values that differ from a new template, and the refusal
@@ -204,6 +211,15 @@ CHANGES = {
     "a shared machine in a pause": ([OLD] * 3, SHARED, {"paused": True}, "--set antiAffinity=preferred"),
     "a machine that may be shared": ([OLD] * 3, SHARED, {"keeps_apart": False}, ""),
     "a machine shared with a surplus pod": ([OLD] * 4, {"roles": THREE, "machines": {1: "a", 4: "a"}}, {}, ""),
+    "an upgrade from pods without the label": ([RELEASED] * 3, {}, {}, ""),
+    "the label on every pod": ([NEW] * 3, {}, OWN, ""),
+    "a rollback that selects by a label that no pod has": ([RELEASED] * 3, {}, OWN, "selectBy=auto"),
+    "one pod without the label in a pause": ([RELEASED, NEW, NEW], {}, OWN | {"paused": True}, "selectBy=auto"),
+    "a template without the label": ([NEW] * 3, {"template": RELEASED}, OWN, "selectBy=auto"),
+    "the same size in another unit": ([OLD] * 3, {}, {"storage_size": "10240Mi"}, ""),
+    "another class of volumes": ([NEW] * 3, {}, {"storage_class": "fast"}, "Keep storage.size=10Gi,storage.className=,"),
+    "orphans of which one is down": ([OLD] * 3, {"template": None, "down": {1}}, {}, "stop raft-2 while raft-0 is down"),
+    "orphans that stay": ([NEW] * 3, {"template": None, "down": {1}}, {}, ""),
     "growth": ([OLD] * 3, {}, {"replicas": 5}, ""),
     "deleting the pods of no members": ([OLD] * 5, {"roles": THREE}, {}, ""),
     "a pause without a quorum": ([OLD] * 3, {"down": {1, 2}}, {"paused": True}, ""),
@@ -235,7 +251,7 @@ CHANGES = {
     "two voters": ([OLD] * 3, {"roles": THREE | {3: "learner"}}, {}, "fewer than 3 voters"),
     "another name": ([OLD] * 3, {}, {"cluster": "raft", "paused": True}, "--reset-then-reuse-values --set cluster=orders"),
     "another secret": ([OLD] * 3, {}, {"admin_secret": "other", "makes_secrets": False}, "other does not exist"),
-    "no pod that runs": ([BAD] * 3, {}, {}, "kubectl delete statefulset raft"),
+    "no pod that runs": ([BAD] * 3, {}, {}, "kubectl -n data delete statefulset raft"),
 }
 
 
@@ -252,7 +268,7 @@ def test_the_guard_refuses_only_what_could_cost_the_quorum(formed, guard, releas
 )
 def test_before_the_cluster_is_formed_a_correction_must_reach_the_pods(guard, release, platform, pods, down, is_refused):
     start(platform, pods, roles={}, down=down)
-    assert ("kubectl delete statefulset" in guard.why_refused(release, platform)) == is_refused
+    assert ("kubectl -n data delete statefulset" in guard.why_refused(release, platform)) == is_refused
 
 
 def test_a_cluster_that_serves_is_guarded_without_its_marker(formed, guard, release, platform):
@@ -340,3 +356,90 @@ def test_a_full_store_alone_refuses_no_upgrade(setup, guard, release, platform, 
     platform.health = lambda: guard.DEGRADED
     guard.failed_checks = lambda: failed
     assert bool(guard.why_refused(replace(release, pod_template="next"), platform)) is is_refused
+
+
+ENLARGE = """patch pvc data-raft-0 data-raft-1 data-raft-2 -p '{"spec":{"resources":{"requests":{"storage":"1.5Ti"}}}}'"""
+ORPHAN = "delete statefulset raft --cascade=orphan"
+START_OVER = ["delete statefulset raft --cascade=foreground", "delete pvc data-raft-0 data-raft-1 data-raft-2"]
+
+
+@pytest.mark.parametrize(
+    ("values", "phases", "commands"),
+    [
+        ({"storage_size": "1.5Ti"}, ["Bound"] * 3, [ENLARGE, ORPHAN]),
+        ({"storage_size": "1e+09"}, ["Bound"] * 3, [ORPHAN]),
+        ({"storage_class": "fast"}, ["Pending", "Pending", "Lost"], [ORPHAN]),
+        ({"storage_class": "fast"}, ["Pending"] * 3, START_OVER),
+    ],
+)
+def test_other_volumes_are_refused_with_commands_that_keep_the_data(guard, release, platform, values, phases, commands):
+    platform.apply(NEW, 3)
+    for pod, phase in enumerate(phases):
+        platform.objects["persistentvolumeclaims", f"data-raft-{pod}"] = {"spec": CLAIM, "status": {"phase": phase}}
+    _reason, *printed = guard.why_refused(replace(release, **values), platform).splitlines()
+    assert printed == [f"kubectl -n data {words}" for words in commands]
+
+
+@pytest.fixture
+def secret(jobs, release, platform, monkeypatch):
+    """The data of the nodes' secret, with real credentials."""
+    load("setup", monkeypatch).create_secrets(release, platform)
+    return platform.get("secrets", "raft")["data"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "values", [{"extra_names": ["KV2.example.com", "FD00:0::1", "10.0.0.1"]}, {"cluster_domain": "k8s.example"}], ids=str
+)
+def test_the_printed_command_adds_a_later_name_and_keeps_the_others(secret, guard, release, platform, tmp_path, values):
+    later = replace(release, **values)
+    (renewal,) = [line for line in guard.why_refused(later, platform).splitlines() if line.startswith("raftctl ")]
+    (tmp_path / "certs").mkdir(0o700)
+    for name, data in (secret | {"ca.key": platform.get("secrets", "raft-ca")["data"]["ca.key"]}).items():
+        (tmp_path / "certs" / name).write_bytes(base64.b64decode(data))
+    subprocess.run(["sh", "-c", f"{renewal} true"], check=True)
+    secret |= {file.name: base64.b64encode(file.read_bytes()).decode() for file in tmp_path.glob("certs/node-*")}
+    assert (guard.why_refused(later, platform), guard.why_refused(release, platform)) == ("", "")
+
+
+@pytest.mark.slow
+def test_own_certificates_need_only_the_extra_names(secret, guard, release, platform):
+    own = replace(release, makes_secrets=False, cluster_domain="k8s.example")
+    assert guard.why_refused(own, platform) == ""
+    assert "other.example.com" in guard.why_refused(replace(own, extra_names=["other.example.com"]), platform)
+
+
+@pytest.mark.slow
+def test_a_token_is_created_and_revoked_beside_another_change(secret, jobs, platform):
+    def lines():
+        return base64.b64decode(secret["tokens"]).decode()
+
+    def change_secret(_read, data):
+        if "theirs" not in lines():
+            secret["tokens"] = base64.b64encode(f"{lines()}read theirs sha256:{'0' * 64}\n".encode()).decode()
+            return False
+        secret.update(data)
+        return True
+
+    platform.change_secret = change_secret
+    created = json.loads(jobs.tokens.run(platform, "raft", ["create", "write", "my_shop"]))
+    digest = hashlib.sha256(base64.b64decode(created["data"]["token"])).hexdigest()
+    assert (created["metadata"]["name"], created["data"].keys()) == ("raft-token-my-shop", {"ca.crt", "token"})
+    assert (f"write my_shop sha256:{digest}" in lines(), "theirs" in lines()) == (True, True)
+    jobs.tokens.run(platform, "raft", ["revoke", "my_shop"])
+    assert (digest in lines(), "theirs" in lines()) == (False, True)
+
+
+def test_a_script_reaches_kubernetes_without_the_proxy(jobs, tmp_path, monkeypatch):
+    (tmp_path / "namespace").write_text("data")
+    variables = {
+        "KUBERNETES_SERVICE_HOST": "127.0.0.1",
+        "KUBERNETES_SERVICE_PORT": "1",
+        "HTTPS_PROXY": "wrong://127.0.0.1:1",
+    }
+    monkeypatch.setattr(os, "environ", variables)
+    monkeypatch.setattr(jobs.release, "ACCOUNT", tmp_path)
+    monkeypatch.setattr("ssl.SSLContext.load_verify_locations", lambda *_: None)
+    with pytest.raises(ValueError, match="proxy"):
+        httpx.Client()
+    assert jobs.release.Kubernetes().namespace == "data"

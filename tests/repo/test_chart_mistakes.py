@@ -22,7 +22,7 @@ RIGHT = FIRST | {"image": "raft-engine:2"}
 ALL = frozenset({1, 2, 3})
 
 # The steps, by the words of the message that names them.
-START_OVER = "kubectl delete statefulset raft"
+START_OVER = "kubectl -n data delete statefulset raft"
 PAUSE = "upgrade with --set paused=true, and then delete the broken pods"
 ADD_VOTERS = "Add voters first"
 UNLOCK = "another operation is in progress"  # Helm's own message, which the guide explains
@@ -97,7 +97,7 @@ class Helm:
         return self.jobs.guard.why_refused(self._release(guard), self.platform) if event in _events(guard) else ""
 
     def _release(self, job):
-        variables = {one["name"]: one["value"] for one in _container(job)["env"]}
+        variables = {one["name"]: one.get("value") for one in _container(job)["env"]}
         return self.jobs.release.Release(**json.loads(variables["RELEASE"]))
 
 

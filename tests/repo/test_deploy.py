@@ -14,6 +14,7 @@ import yaml
 
 from raft_engine.server.node_config import load_node_config
 from scripts.generate_metrics import example
+from tests.repo.tree import tracked
 from tests.samples import commands, sections
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -260,14 +261,21 @@ def test_no_kubernetes_command_can_overwrite_a_backup():
 def test_the_manifests_are_applied_again_only_to_a_healthy_cluster_and_with_its_size():
     *_, size, apply, _status = commands(sections("../deploy/kubernetes/README.md")["Upgrade without Helm"])
     assert "{.spec.replicas}" in size
-    assert apply.endswith("raftctl health --wait && kubectl apply -f deploy/kubernetes")
+    assert apply.endswith("raftctl health --wait && kubectl -n NAMESPACE apply -f deploy/kubernetes")
 
 
-def test_a_restore_on_kubernetes_deletes_nothing_and_names_its_namespace():
-    guide = sections("kubernetes.md")
-    restoring, emptying = commands(guide["Restore a backup"]), commands(guide["Empty the volumes"])
-    assert [line for line in restoring if "delete" in line] == []
-    assert [line for line in (*restoring, *emptying) if "kubectl -n NAMESPACE " not in line] == []
+def test_a_restore_on_kubernetes_deletes_nothing():
+    assert [line for line in commands(sections("kubernetes.md")["Restore a backup"]) if "delete" in line] == []
+
+
+def test_every_printed_command_of_kubernetes_names_its_namespace():
+    """Machines have no namespace. A command without arguments is only being named."""
+    bare = re.compile(
+        r"\bkubectl (?!(drain|cordon|uncordon) )(apply|create|delete|describe|events|exec|get|logs|patch|rollout \w+|scale|wait) "
+        r"|\bhelm (install|upgrade|rollback|history|uninstall|get values) "
+    )
+    files = [*tracked("deploy/*", "docs/*.md", "raftctl/*.py", "raft_engine/*.py"), ROOT / "README.md"]
+    assert [(file.name, found[0]) for file in files for found in bare.finditer(file.read_text("utf-8", "replace"))] == []
 
 
 def test_no_recipe_deletes_volumes_by_a_label():
@@ -284,5 +292,6 @@ def test_the_manifests_keep_nodes_apart_unless_the_guide_s_command_deletes_the_r
     shutil.copytree(ROOT / "deploy/kubernetes", tmp_path / "deploy/kubernetes")
     assert rules() == {"required", "preferred"}
     (line,) = commands(sections("../deploy/kubernetes/README.md")["Let nodes share a machine"])
-    subprocess.run(["sh", "-c", line], cwd=tmp_path, check=True)
+    subprocess.run(["sh", "-c", f"{line} && {line}"], cwd=tmp_path, check=True)
     assert rules() == {"preferred"}
+    assert (tmp_path / "deploy/kubernetes/raft.yaml").read_text().count('        raft-engine/may-share: "true"\n') == 1

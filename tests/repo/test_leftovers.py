@@ -123,6 +123,11 @@ LEFTOVERS = [
         "RAFT_ENGINE_STAY_ON_DAMAGE",
         "The chart may run an image of 0.9.0, which exits on damage without the variable.",
     ),
+    (
+        "deploy/helm/raft/templates/_helpers.tpl",
+        "raft.selectBy",
+        "The pods of the chart of 0.9.0 lack the label raft-engine/node-of.",
+    ),
 ]
 
 

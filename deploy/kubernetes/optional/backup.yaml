@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (656611a42561). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (3be0f5455198). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -36,6 +36,15 @@ spec:
         runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
+      tolerations:
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 20
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 20
       containers:
         - name: raftctl
           image: raft-engine
@@ -53,6 +62,9 @@ spec:
             - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
             - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
             - {name: RAFTCTL_STATE, value: /operator/state}
+            - {name: no_proxy, value: "*"}
+            - {name: RAFTCTL_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: RAFTCTL_WORKLOAD, value: deploy/raft-backups}
           resources:
             requests:
               cpu: 10m
@@ -98,6 +110,15 @@ spec:
             runAsUser: 10001
             seccompProfile:
               type: RuntimeDefault
+          tolerations:
+          - effect: NoExecute
+            key: node.kubernetes.io/not-ready
+            operator: Exists
+            tolerationSeconds: 20
+          - effect: NoExecute
+            key: node.kubernetes.io/unreachable
+            operator: Exists
+            tolerationSeconds: 20
           containers:
             - name: raftctl
               image: raft-engine
@@ -115,6 +136,9 @@ spec:
                 - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
                 - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
                 - {name: RAFTCTL_STATE, value: /operator/state}
+                - {name: no_proxy, value: "*"}
+                - {name: RAFTCTL_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+                - {name: RAFTCTL_WORKLOAD, value: deploy/raft-backups}
               resources:
                 requests:
                   cpu: 10m

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (9b103f6b0760). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (95b69c059cea). docs/kubernetes.md says how to use your copy.
 # Lets the cluster heal itself: see docs/repairs.md. --confirm takes the name of the cluster.
 apiVersion: batch/v1
 kind: CronJob
@@ -29,6 +29,15 @@ spec:
             runAsUser: 10001
             seccompProfile:
               type: RuntimeDefault
+          tolerations:
+          - effect: NoExecute
+            key: node.kubernetes.io/not-ready
+            operator: Exists
+            tolerationSeconds: 20
+          - effect: NoExecute
+            key: node.kubernetes.io/unreachable
+            operator: Exists
+            tolerationSeconds: 20
           containers:
             - name: raftctl
               image: raft-engine
@@ -46,6 +55,9 @@ spec:
                 - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
                 - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
                 - {name: RAFTCTL_STATE, value: /operator/state}
+                - {name: no_proxy, value: "*"}
+                - {name: RAFTCTL_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+                - {name: RAFTCTL_WORKLOAD, value: deploy/raftctl}
               resources:
                 requests:
                   cpu: 10m

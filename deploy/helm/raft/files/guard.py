@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
+from lasting import why_names_are_missing, why_storage_must_stay
 from release import (
     NODES_MAX,
     Kubernetes,
@@ -19,12 +20,14 @@ from release import (
     exit_code_of,
     failed_checks,
     id_of_class,
+    kubectl,
     log_in,
     nodes,
+    raftctl,
     this_release,
     why_secrets_are_needed,
 )
-from rollout import Pod, Rollout, are_alike, observe, settle
+from rollout import OWN_LABEL, Pod, Rollout, are_alike, lacks_own_label, observe, settle
 
 VOTERS_MIN: Final = 3
 """Fewer voters have no quorum while one of them restarts."""
@@ -34,7 +37,7 @@ REFUSED: Final = 5
 DEGRADED: Final = 10
 """The exit code of `raftctl health` for a cluster that has a fault, but has not lost its leader or its quorum."""
 TO_REPAIR: Final = "If this change is the repair, upgrade with --set paused=true, and then delete the broken pods."
-NOT_HEALTHY: Final = f"The cluster is not healthy, so no pod may stop. Run raftctl doctor. {TO_REPAIR}"
+NOT_HEALTHY: Final = f"The cluster is not healthy, so no pod may stop. {TO_REPAIR} For the faults, run: {raftctl('doctor')}"
 STILL_ROLLING: Final = "An earlier rollout has not ended, and a second one would stop a second pod. Wait, and try again."
 _NODE_TOML: Final = """
 cluster = "check"
@@ -49,10 +52,8 @@ Node = dict[str, Any]
 
 def why_refused(release: Release, kubernetes: Kubernetes) -> str:
     """Return why the release must not be applied, or "" if it may be."""
-    if not accepts_settings(release):
-        return "The image does not accept the value `settings`."
     marker = kubernetes.get("configmaps", release.marker)
-    if why := why_other_cluster(release, marker["data"]) if marker else why_other_certificates(release, kubernetes):
+    if why := why_values_cannot_work(release, kubernetes, marker):
         return why
     rollout = observe(release, kubernetes)
     if rollout and release.keeps_apart and (why := why_pods_must_move(rollout)):
@@ -66,6 +67,27 @@ def why_refused(release: Release, kubernetes: Kubernetes) -> str:
     if marker and release.makes_secrets and (why := why_secrets_are_needed(release, kubernetes)):
         return why
     return why_pods_must_stay(release, kubernetes, rollout, is_formed=marker is not None) if rollout else ""
+
+
+def why_values_cannot_work(release: Release, kubernetes: Kubernetes, marker: dict[str, Any] | None) -> str:
+    if not accepts_settings(release):
+        return "The image does not accept the value `settings`."
+    return (
+        (why_other_cluster(release, marker["data"]) if marker else why_other_certificates(release, kubernetes))
+        or why_names_are_missing(release, kubernetes)
+        or why_storage_must_stay(release, kubernetes)
+        or why_selector_must_wait(release, kubernetes)
+    )
+
+
+def why_selector_must_wait(release: Release, kubernetes: Kubernetes) -> str:
+    """A rollback applies the selector that its revision once had, whatever the pods are now."""
+    if not release.selects_own_label or not lacks_own_label(release, kubernetes):
+        return ""
+    return (
+        f"The Services would select by the label {OWN_LABEL}, which not every pod has, so the nodes would lose their names. "
+        "First replace the pods by an upgrade with --set selectBy=auto, and then repeat your command."
+    )
 
 
 def accepts_settings(release: Release) -> bool:
@@ -135,9 +157,10 @@ def why_volumes_need_pods(release: Release, kubernetes: Kubernetes) -> str:
     kept = [node_id for node_id in beyond if kubernetes.get("persistentvolumeclaims", release.claim(node_id))]
     if not kept:
         return ""
+    deletion = kubectl(f"delete pvc {' '.join(map(release.claim, kept))}")
     return (
         f"replicas={release.replicas} would leave kept volumes without pods. Add --set replicas={kept[-1]}. "
-        f"Only if their nodes are no members, run instead: kubectl delete pvc {' '.join(map(release.claim, kept))}"
+        f"Only if their nodes are no members, run instead: {deletion}"
     )
 
 
@@ -191,9 +214,10 @@ def reaches_all_pods(rollout: Rollout) -> bool:
 
 def to_start_over(release: Release) -> str:
     """Deleting the pods would not do: Kubernetes creates most of them again from the old template."""
+    deletion = kubectl(f"delete statefulset {release.name} --cascade=foreground")
     return (
         "No pod is ready, so Kubernetes would give the new values to only one of them. Run this command, "
-        f"which keeps the volumes, and then repeat yours: kubectl delete statefulset {release.name} --cascade=foreground"
+        f"which keeps the volumes, and then repeat yours: {deletion}"
     )
 
 
@@ -206,9 +230,9 @@ def to_stop_all(release: Release) -> str:
 
 def why_size_must_stay(release: Release, members: list[Node]) -> str:
     if beyond := [str(node["node_id"]) for node in members if node["node_id"] > release.replicas]:
+        removal = raftctl(f"member remove {' '.join(beyond)}")
         return (
-            f"replicas={release.replicas} would delete the pods of members. "
-            f"Keep the present size, or first run: raftctl member remove {' '.join(beyond)}"
+            f"replicas={release.replicas} would delete the pods of members. Keep the present size, or first run: {removal}"
         )
     if sum(node["role"] == "voter" for node in members) < VOTERS_MIN:
         return f"raftctl finds fewer than {VOTERS_MIN} voters, so a restart would stop all writes. Add voters first."
@@ -258,7 +282,7 @@ def is_sound(node: Node) -> bool:
 
 def main(release: Release) -> None:
     if reason := why_refused(release, Kubernetes()):
-        pending = f"kubectl delete secret -l owner=helm,name={release.helm_release},status=pending-rollback"
+        pending = kubectl(f"delete secret -l owner=helm,name={release.helm_release},status=pending-rollback")
         sys.exit(f"REFUSED, and nothing was changed: {reason}\nIf this was a rollback, unlock the release: {pending}")
     if release.paused:  # Helm shows no notes after a rollback
         print("These values have paused=true, so a pod gets them only when you delete it.")

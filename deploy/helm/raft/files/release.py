@@ -1,4 +1,4 @@
-"""What the Jobs of the chart share: the values of their release, its objects in Kubernetes, and raftctl."""
+"""What the scripts of the chart share: the values of their release, its objects in Kubernetes, and raftctl."""
 
 from __future__ import annotations
 
@@ -24,8 +24,9 @@ NODES_MAX: Final = 9
 class Release:
     """The values that the template passes in the variable RELEASE.
 
-    `name` begins the names of all objects, and `settings` is the end of node.toml. Only the guard gets `pod_template`,
-    the hash of the nodes' pod template, and `keeps_apart`, which says whether that template forbids sharing a machine.
+    `name` begins the names of all objects, and `settings` is the end of node.toml. Only the guard gets the fields that
+    have defaults. `pod_template` is the hash of the nodes' pod template, and `keeps_apart` says whether that template forbids
+    sharing a machine. With `selects_own_label`, the Services reach only pods that have the chart's own label.
     """
 
     name: str
@@ -42,6 +43,9 @@ class Release:
     extra_names: list[str]
     pod_template: str = ""
     keeps_apart: bool = False
+    selects_own_label: bool = False
+    storage_size: str = ""
+    storage_class: str = ""
 
     @property
     def marker(self) -> str:
@@ -62,6 +66,12 @@ class Release:
     def host(self, node_id: int) -> str:
         return f"{self.pod(node_id)}.{self.name}"
 
+    def names(self, node_id: int, namespace: str) -> list[str]:
+        """Return the names that the certificate of a node must have. Of your own certificates, only `extra_names` are asked."""
+        endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{self.cluster_domain}")
+        hosts = (self.host(node_id), f"{self.name}-client") if self.makes_secrets else ()
+        return [*(host + ending for host in hosts for ending in endings), *self.extra_names]
+
 
 def id_of_class(name: str) -> str:
     """Return the name that a class of this image has in backups. A renamed class keeps it."""
@@ -75,14 +85,19 @@ def this_release() -> Release:
 
 
 class Kubernetes:
-    """The objects of the Job's namespace. Any unexpected reply raises an exception, which fails the Job."""
+    """The objects of the pod's namespace. Any unexpected reply raises an exception, which fails the script.
 
-    def __init__(self) -> None:
+    Without a `token`, requests have that of the pod's account.
+    """
+
+    def __init__(self, token: str = "") -> None:
+        self._token = token
         self.namespace = (ACCOUNT / "namespace").read_text().strip()
         host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
         trust = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
         trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the CAs of older clusters lack extensions that Python 3.13 requires
-        self._client = httpx.Client(base_url=httpx.URL(scheme="https", host=host, port=port), verify=trust, timeout=30)
+        url = httpx.URL(scheme="https", host=host, port=port)
+        self._client = httpx.Client(base_url=url, verify=trust, timeout=30, trust_env=False)  # a platform may set a proxy
 
     def get(self, kind: str, name: str) -> dict[str, Any] | None:
         """Return an object, or None if it does not exist."""
@@ -96,11 +111,30 @@ class Kubernetes:
             reply.raise_for_status()
             print(f"created {kind}/{name}")
 
+    def change_secret(self, secret: dict[str, Any], data: dict[str, str]) -> bool:
+        """Change some keys of a secret. Return False, and change nothing, if it has changed since it was read."""
+        patch = {"metadata": {"resourceVersion": secret["metadata"]["resourceVersion"]}, "data": data}
+        reply = self._request("PATCH", "secrets", f"/{secret['metadata']['name']}", patch)
+        return reply.status_code != HTTPStatus.CONFLICT and reply.raise_for_status().is_success
+
     def _request(self, method: str, kind: str, rest: str, body: object = None) -> httpx.Response:
-        token = (ACCOUNT / "token").read_text().strip()  # the kubelet replaces it every hour
+        token = self._token or (ACCOUNT / "token").read_text().strip()  # the kubelet replaces it every hour
         group = "apis/apps/v1" if kind == "statefulsets" else "api/v1"
         path = f"/{group}/namespaces/{self.namespace}/{kind}{rest}"
-        return self._client.request(method, path, json=body, headers={"Authorization": f"Bearer {token}"})
+        form = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        return self._client.request(
+            method, path, json=body, headers={"Authorization": f"Bearer {token}", "Content-Type": form}
+        )
+
+
+def kubectl(words: str) -> str:
+    """Return a command for the operator, whose current namespace may have a release of the same name."""
+    return f"kubectl -n {os.environ['RAFTCTL_NAMESPACE']} {words}"
+
+
+def raftctl(words: str) -> str:
+    """Return the command with which the operator runs raftctl in its pod."""
+    return kubectl(f"exec -it {os.environ['RAFTCTL_WORKLOAD']} -- raftctl {words}")
 
 
 def why_secrets_are_needed(release: Release, kubernetes: Kubernetes) -> str:

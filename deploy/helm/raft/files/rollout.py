@@ -10,10 +10,11 @@ import time
 from dataclasses import dataclass
 from typing import Any, Final
 
-from release import Kubernetes, Release
+from release import NODES_MAX, Kubernetes, Release
 
 TEMPLATE: Final = "raft-engine/template"
 """The annotation with the hash of a pod's template."""
+OWN_LABEL: Final = "raft-engine/node-of"
 POLL_S: Final = 2
 POLLS_MAX: Final = 30
 HALTED_POLLS: Final = 15
@@ -58,8 +59,8 @@ class Rollout:
 
 
 def observe(release: Release, kubernetes: Kubernetes) -> Rollout | None:
-    """Return the present state, or None if there is no StatefulSet."""
-    stateful_set = kubernetes.get("statefulsets", release.name)
+    """Return the present state, or None if there is no StatefulSet, and none has left a ready pod behind."""
+    stateful_set = kubernetes.get("statefulsets", release.name) or _of_orphans(release, kubernetes)
     if stateful_set is None:
         return None
     is_edited = _is_edited(stateful_set)
@@ -74,6 +75,26 @@ def observe(release: Release, kubernetes: Kubernetes) -> Rollout | None:
         is_outdated = differs and not release.paused
         pods.append(Pod(node_id, name, _is_ready(pod), _is_running(pod), is_outdated, pod["spec"].get("nodeName", "")))
     return Rollout(pods[: release.replicas], pods[release.replicas :], is_under_way=_is_under_way(stateful_set))
+
+
+def _of_orphans(release: Release, kubernetes: Kubernetes) -> dict[str, Any] | None:
+    """Return a StatefulSet at rest for the pods that `--cascade=orphan` has left. The next one adopts and may replace them."""
+    pods = _existing_pods(release, kubernetes)
+    if not any(map(_is_ready, pods.values())):
+        return None
+    return {"metadata": {}, "spec": {"replicas": max(pods), "updateStrategy": {"type": "OnDelete"}}}
+
+
+def _existing_pods(release: Release, kubernetes: Kubernetes) -> dict[int, dict[str, Any]]:
+    return {node_id: pod for node_id in range(1, NODES_MAX + 1) if (pod := kubernetes.get("pods", release.pod(node_id)))}
+
+
+def lacks_own_label(release: Release, kubernetes: Kubernetes) -> bool:
+    """Whether a pod lacks the chart's own label, or the StatefulSet may yet create one that does."""
+    pods = [*_existing_pods(release, kubernetes).values()]
+    if stateful_set := kubernetes.get("statefulsets", release.name):
+        pods.append(stateful_set["spec"]["template"])
+    return any(pod["metadata"].get("labels", {}).get(OWN_LABEL) != release.name for pod in pods)
 
 
 def settle(release: Release, kubernetes: Kubernetes, rollout: Rollout) -> tuple[Rollout, bool]:

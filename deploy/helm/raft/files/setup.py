@@ -23,6 +23,7 @@ from release import (
     id_of_class,
     log_in,
     nodes,
+    raftctl,
     this_release,
     why_secrets_are_needed,
 )
@@ -39,7 +40,7 @@ def set_up(release: Release, kubernetes: Kubernetes) -> None:
                 sys.exit(f"error: {why}")
             print(why)  # another program may be about to create them
         print(f"Nothing to do: the ConfigMap {release.marker} records that the cluster was formed.")
-        print("If all volumes are lost, restore a backup. For an empty cluster, run: raftctl init")
+        print(f"If all volumes are lost, restore a backup. For an empty cluster, run: {raftctl('init')}")
         return
     if release.makes_secrets:
         create_secrets(release, kubernetes)
@@ -85,12 +86,9 @@ def new_credentials(release: Release, namespace: str) -> dict[str, str]:
 
     Each possible node gets a certificate now, so that growing changes no secret.
     """
-    endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{release.cluster_domain}")
-    shared = [*(f"{release.name}-client{ending}" for ending in endings), *release.extra_names]
-    own = [f"{node}={','.join(release.host(node) + ending for ending in endings)}" for node in range(1, NODES_MAX + 1)]
     commands = [
         ["cert", "ca", "--domain", release.cluster],
-        ["cert", "node", *own, *(f"--host={host}" for host in shared)],
+        ["cert", "node", *(f"{node}={','.join(release.names(node, namespace))}" for node in range(1, NODES_MAX + 1))],
         ["token", "create", "admin", "raftctl"],
         ["token", "create", "write", "app"],
         ["token", "create", "monitor", "prometheus"],

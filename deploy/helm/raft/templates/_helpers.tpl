@@ -40,6 +40,45 @@
 [{{ range $ordinal := until 9 }}{{ if $ordinal }}, {{ end }}{{ $ }}-{{ $ordinal }}{{ end }}]
 {{- end }}
 
+{{/* An expression that tells the pods of the nodes from other pods with their label `app`, whichever chart made them. */}}
+{{- define "raft.isNode" -}}
+{key: statefulset.kubernetes.io/pod-name, operator: In, values: {{ include "raft.ofAllNodes" (include "raft.name" .) }}}
+{{- end }}
+
+{{/*
+`own` if the Services and the budget select by the chart's own label, and otherwise `app`. A pod that the Services do not
+select has no name in the DNS. So `auto` needs the label on each pod, and in the template of the next one.
+*/}}
+{{- define "raft.selectBy" -}}
+{{- $by := .Values.selectBy | default "auto" }}
+{{- if eq $by "auto" }}
+{{- $name := include "raft.name" . }}
+{{- $sets := lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}
+{{- /* Without a server, as in `helm template`, even the list is missing. */}}
+{{- $by = ternary "own" "app" (hasKey $sets "items") }}
+{{- $pods := list (dig "spec" "template" dict (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
+{{- range $ordinal := until 9 }}
+{{- $pods = append $pods (lookup "v1" "Pod" $.Release.Namespace (print $name "-" $ordinal)) }}
+{{- end }}
+{{- range compact $pods }}
+{{- if ne (dig "metadata" "labels" "raft-engine/node-of" "" .) $name }}
+{{- $by = "app" }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $by }}
+{{- end }}
+
+{{/*
+With these variables, raftctl ignores a proxy that the platform sets, and its hints can be pasted outside its pod.
+`workload` ends the name of the Deployment in those hints.
+*/}}
+{{- define "raft.toolVariables" -}}
+- {name: no_proxy, value: "*"}
+- {name: RAFTCTL_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+- {name: RAFTCTL_WORKLOAD, value: deploy/{{ include "raft.name" .top }}{{ .workload | default "ctl" }}}
+{{- end }}
+
 {{/* A list of maps as one map in YAML. A key replaces that of an earlier map, and null removes it. */}}
 {{- define "raft.merged" -}}
 {{- $merged := dict }}
@@ -112,6 +151,17 @@ tolerations: {{ toJson . }}
 {{- end }}
 {{- end }}
 
+{{/* `raft.pod` for a pod of raftctl. Repairs need it, so it leaves a dead machine sooner than after the usual 300 s. */}}
+{{- define "raft.movablePod" -}}
+{{- $pod := include "raft.pod" . | fromYaml }}
+{{- $brief := list }}
+{{- range list "not-ready" "unreachable" }}
+{{- $brief = append $brief (dict "key" (print "node.kubernetes.io/" .) "operator" "Exists" "effect" "NoExecute" "tolerationSeconds" 20) }}
+{{- end }}
+{{- /* For each taint, Kubernetes takes the first toleration that fits. */}}
+{{- set $pod "tolerations" (concat $brief .Values.tolerations) | toYaml }}
+{{- end }}
+
 {{- define "raft.container" -}}
 image: {{ required "name the image, as in --set image=registry.example.com/raft-engine:VERSION" .Values.image }}
 imagePullPolicy: {{ .Values.imagePullPolicy }}
@@ -134,10 +184,11 @@ storageClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
-{{/* The spec of a pod that runs `command` as an admin of the cluster. With `backups`, it mounts their volume. */}}
+{{/* The spec of a pod that runs `command` as an admin of the cluster. With `backups`, it mounts their volume.
+With `scripts`, it has files/tokens.py, and knows where Kubernetes is, but has no token for it. */}}
 {{- define "raft.raftctl" -}}
 automountServiceAccountToken: false
-{{ include "raft.pod" .top }}
+{{ include "raft.movablePod" .top }}
 containers:
   - name: raftctl
     {{- include "raft.container" .top | nindent 4 }}
@@ -148,6 +199,10 @@ containers:
       - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
       - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
       - {name: RAFTCTL_STATE, value: /operator/state}
+      {{- include "raft.toolVariables" (dict "top" .top "workload" (ternary "ctl" "-backups" (empty .backups))) | nindent 6 }}
+      {{- if .scripts }}
+      - {name: NODE_SECRET, value: {{ include "raft.nodeSecret" .top | quote }}}
+      {{- end }}
     {{- include "raft.toolResources" .top | nindent 4 }}
     volumeMounts:
       - {name: secret, mountPath: /etc/raftctl, readOnly: true}
@@ -156,11 +211,23 @@ containers:
       {{- if .backups }}
       - {name: backups, mountPath: /backups}
       {{- end }}
+      {{- if .scripts }}
+      - {name: scripts, mountPath: /scripts, readOnly: true}
+      - {name: kubernetes, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+      {{- end }}
 volumes:
   - {name: secret, secret: {secretName: {{ include "raft.adminSecret" .top }}, defaultMode: 0440}}
   - {name: work, emptyDir: {}}
   - {name: tmp, emptyDir: {}}
   {{- if .backups }}
   - {name: backups, persistentVolumeClaim: {claimName: {{ include "raft.name" .top }}-backups}}
+  {{- end }}
+  {{- if .scripts }}
+  - {name: scripts, configMap: {name: {{ include "raft.name" .top }}-setup, optional: true}}
+  - name: kubernetes
+    projected:
+      sources:
+        - configMap: {name: kube-root-ca.crt, optional: true}
+        - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
   {{- end }}
 {{- end }}

@@ -64,6 +64,9 @@ spec:
 {{- with .podTemplate }}
 {{- $_ := set $release "pod_template" . }}
 {{- $_ := set $release "keeps_apart" (eq $.top.Values.antiAffinity "required") }}
+{{- $_ := set $release "selects_own_label" (eq (include "raft.selectBy" $.top) "own") }}
+{{- $_ := set $release "storage_size" (toString $.top.Values.storage.size) }}
+{{- $_ := set $release "storage_class" $.top.Values.storage.className }}
 {{- end }}
 {{- $_ := set $release "node_secret" (include "raft.nodeSecret" .top) }}
 {{- $_ := set $release "cluster" (include "raft.cluster" .top) }}
@@ -85,6 +88,7 @@ spec:
         - {name: RELEASE, value: {{ toJson $release | quote }}}
         - {name: RAFTCTL_ENDPOINT, value: "{{ include "raft.endpoints" .top }}"}
         - {name: RAFTCTL_STATE, value: /tmp/state}
+        {{- include "raft.toolVariables" (dict "top" .top) | nindent 8 }}
       {{- include "raft.toolResources" .top | nindent 6 }}
       volumeMounts:
         - {name: scripts, mountPath: /scripts, readOnly: true}

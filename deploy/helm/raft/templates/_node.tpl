@@ -6,7 +6,9 @@
 
 {{/* The spec of a node's pod. */}}
 {{- define "raft.nodePod" -}}
-{{- $name := include "raft.name" . -}}
+{{- $name := include "raft.name" . }}
+{{- $isNode := include "raft.isNode" . }}
+{{- $nodes := printf "{matchExpressions: [%s]}" $isNode -}}
 terminationGracePeriodSeconds: 60
 automountServiceAccountToken: false
 {{ include "raft.pod" . }}
@@ -14,13 +16,19 @@ affinity:
   podAntiAffinity:
     {{- if eq .Values.antiAffinity "required" }}
     {{- /* This rule also keeps later pods away. Without the exception, a change to `preferred` could place no pod. */}}
-    {{- $unlessSharing := "matchExpressions: [{key: raft-engine/may-share, operator: DoesNotExist}]" }}
+    {{- $unlessSharing := "{key: raft-engine/may-share, operator: DoesNotExist}" }}
     requiredDuringSchedulingIgnoredDuringExecution:
-      - {topologyKey: {{ .Values.topologyKey }}, labelSelector: {matchLabels: {app: {{ $name }}}, {{ $unlessSharing }}}}
+      - {topologyKey: {{ .Values.topologyKey }}, labelSelector: {matchExpressions: [{{ $isNode }}, {{ $unlessSharing }}]}}
     {{- end }}
     preferredDuringSchedulingIgnoredDuringExecution:
       - weight: 100
-        podAffinityTerm: {topologyKey: {{ .Values.topologyKey }}, labelSelector: {matchLabels: {app: {{ $name }}}}}
+        podAffinityTerm: {topologyKey: {{ .Values.topologyKey }}, labelSelector: {{ $nodes }}}
+{{- with .Values.topologySpreadConstraints }}
+topologySpreadConstraints:
+  {{- range . }}
+  - {{ list (dict "labelSelector" (fromYaml $nodes)) . | include "raft.merged" | fromYaml | toJson }}
+  {{- end }}
+{{- end }}
 containers:
   - name: node
     {{- include "raft.container" . | nindent 4 }}
@@ -43,6 +51,10 @@ containers:
       - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}
       - {name: RAFT_ENGINE_STAY_ON_FULL_DISK, value: "1"}
       - {name: RAFTCTL_STATE, value: /tmp/raftctl}  # for raftctl in this pod, whose root is read-only
+      - {name: RAFTCTL_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+      {{- range .Values.extraEnv }}
+      - {{ toJson . }}
+      {{- end }}
     ports:
       - {name: management, containerPort: 9101}
       - {name: raft, containerPort: 9201}
@@ -58,9 +70,15 @@ containers:
       - {name: secret, mountPath: /etc/raft/secret, readOnly: true}
       - {name: run, mountPath: /run/raft}
       - {name: tmp, mountPath: /tmp}
+      {{- range .Values.extraVolumeMounts }}
+      - {{ toJson . }}
+      {{- end }}
 volumes:
   - {name: template, configMap: {name: {{ $name }}}}
   - {name: secret, secret: {secretName: {{ include "raft.nodeSecret" . }}, defaultMode: 0440}}
   - {name: run, emptyDir: {}}
   - {name: tmp, emptyDir: {}}
+  {{- range .Values.extraVolumes }}
+  - {{ toJson . }}
+  {{- end }}
 {{- end }}

@@ -19,6 +19,21 @@
 {{- end }}
 {{- end }}
 
+{{- /* Helm drops every value that an upgrade does not repeat. */}}
+{{- if and .Release.IsUpgrade (kindIs "invalid" .Values.backup.enabled) }}
+{{- $backups := lookup "batch/v1" "CronJob" .Release.Namespace (print $name "-backup") }}
+{{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $backups) .Release.Name }}
+{{- fail "this upgrade would end the scheduled backups; to keep them and your other values, add --reset-then-reuse-values --set backup.enabled=true; to end them, add --set backup.enabled=false" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.backup.enabled .Values.backup.storage.className }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print $name "-backups") }}
+{{- $class := dig "spec" "storageClassName" "" $claim }}
+{{- if and $claim (ne $class .Values.backup.storage.className) }}
+{{- fail (printf "the volume of the backups cannot change its class; keep backup.storage.className=%s, or copy the backups elsewhere, upgrade with --set backup.enabled=false, destroy them with `kubectl -n %s delete pvc %s-backups`, and enable them again" $class .Release.Namespace $name) }}
+{{- end }}
+{{- end }}
+
 {{- range splitList "." (include "raft.cluster" .) }}
 {{- if not (or $.Values.existingSecrets.nodes (regexMatch "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$" .)) }}
 {{- fail "cluster must be a DNS name, with at most 63 characters between two dots, because the certificates contain it" }}
@@ -27,6 +42,16 @@
 {{- range $key := list "podLabels" "jobLabels" }}
 {{- if hasKey (get $.Values $key | default dict) "app" }}
 {{- fail (printf "%s cannot set the label app, by which the chart selects its pods" $key) }}
+{{- end }}
+{{- end }}
+
+{{- $taken := dict "extraVolumes" (list "data" "template" "secret" "run" "tmp") }}
+{{- $_ := set $taken "extraEnv" (list "HOSTNAME" "SETTINGS" "POD_IP" "RAFT_ENGINE_STAY_ON_DAMAGE" "RAFT_ENGINE_STAY_ON_FULL_DISK" "RAFTCTL_STATE" "RAFTCTL_NAMESPACE") }}
+{{- range $key, $names := $taken }}
+{{- range get $.Values $key | default list }}
+{{- if has .name $names }}
+{{- fail (printf "%s cannot have the name %s, which the chart uses" $key .name) }}
+{{- end }}
 {{- end }}
 {{- end }}
 

@@ -8,7 +8,7 @@
 {{- end }}
 {{- $rules := include "raft.guardRules" . }}
 {{- $hash := include "raft.nodeHash" . }}
-{{- include "raft.job" (dict "top" . "script" "guard" "modules" "guard,rollout" "rules" $rules "hook" $events "podTemplate" $hash) }}
+{{- include "raft.job" (dict "top" . "script" "guard" "modules" "guard,rollout,lasting" "rules" $rules "hook" $events "podTemplate" $hash) }}
 
 {{- define "raft.guardRules" -}}
 {{- $name := include "raft.name" . -}}

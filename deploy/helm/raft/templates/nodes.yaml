@@ -1,4 +1,7 @@
-{{- $name := include "raft.name" . -}}
+{{- $name := include "raft.name" . }}
+{{- /* The plain manifests have the second label as a comment, which their guide removes once every pod has that label. */}}
+{{- $selector := printf "app: %s\n%sraft-engine/node-of: %s" $name (ternary "" "# " (eq (include "raft.selectBy" .) "own")) $name }}
+{{- $service := .Values.service | default dict -}}
 # Pods of an earlier version read this file when they restart. So other settings belong in SETTINGS below.
 apiVersion: v1
 kind: ConfigMap
@@ -28,7 +31,8 @@ metadata: {name: {{ $name }}, labels: {app: {{ $name }}}}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: {{ $name }}}
+  selector:
+    {{- $selector | nindent 4 }}
   ports:
     - {name: management, port: 9101}
     - {name: raft, port: 9201}
@@ -36,9 +40,16 @@ spec:
 # The address for applications, which leads only to ready pods.
 apiVersion: v1
 kind: Service
-metadata: {name: {{ $name }}-client, labels: {app: {{ $name }}-client}}
+metadata:
+  name: {{ $name }}-client
+  labels: {app: {{ $name }}-client}
+  {{- with $service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
-  selector: {app: {{ $name }}}
+  type: {{ $service.type | default "ClusterIP" }}
+  selector:
+    {{- $selector | nindent 4 }}
   ports:
     - {name: management, port: 9101}
 ---
@@ -47,7 +58,9 @@ kind: PodDisruptionBudget
 metadata: {name: {{ $name }}}
 spec:
   maxUnavailable: 1
-  selector: {matchLabels: {app: {{ $name }}}}
+  selector:
+    matchLabels:
+      {{- $selector | nindent 6 }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -58,11 +71,12 @@ spec:
   podManagementPolicy: Parallel  # no pod is ready before a majority runs
   minReadySeconds: 10  # from Kubernetes 1.34 on, a pod that fails soon after its start halts a rollout
   updateStrategy: {type: {{ ternary "OnDelete" "RollingUpdate" .Values.paused }}}
-  selector: {matchLabels: {app: {{ $name }}}}
+  selector: {matchLabels: {app: {{ $name }}}}  # Kubernetes refuses to change it
   template:
     {{- $hash := dict "raft-engine/template" (include "raft.nodeHash" .) }}
     {{- $sharing := ternary dict (dict "raft-engine/may-share" "true") (eq .Values.antiAffinity "required") }}
-    {{- include "raft.podMetadata" (dict "top" . "app" $name "labels" $sharing "annotations" $hash) | nindent 4 }}
+    {{- $labels := set $sharing "raft-engine/node-of" $name }}
+    {{- include "raft.podMetadata" (dict "top" . "app" $name "labels" $labels "annotations" $hash) | nindent 4 }}
     spec:
       {{- include "raft.nodePod" . | nindent 6 }}
   volumeClaimTemplates:
