@@ -15,6 +15,7 @@ kubectl config set-context lab --cluster=lab --user=admin --namespace="$1"
 kubectl config use-context lab
 install -d -o op ~op/.kube
 install -o op -m 600 config ~op/.kube/config
+sed "s/namespace: $1/namespace: default/" config | install -o op -m 600 /dev/stdin ~op/.kube/first
 
 cat >admission.yaml <<END
 apiVersion: apiserver.config.k8s.io/v1

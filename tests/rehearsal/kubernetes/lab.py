@@ -16,7 +16,9 @@ from tests.rehearsal.wheels import ROOT
 from tests.samples import commands, sections
 
 NAMESPACE: Final = "data"
-"""That of the operator's context. It is not `default`, which would hide a name that lacks its namespace."""
+"""That of the events' release, and of the operator's context for the lab's own commands."""
+FIRST_NAMESPACE: Final = "default"
+"""The current namespace for each command that names `NAMESPACE`, as those of the guide do. It may have a first release."""
 LOGS: Final = ROOT / "build/rehearsal-kubernetes"
 GUIDE: Final = "kubernetes.md"
 MANIFESTS_GUIDE: Final = "../deploy/kubernetes/README.md"
@@ -33,7 +35,15 @@ def shown(heading: str, words: Mapping[str, object] | None = None) -> list[str]:
     for example, real in (words or {}).items():
         require(any(example in line for line in lines), f"no command in {heading!r} of {GUIDE} contains {example!r}")
         lines = [line.replace(example, str(real)) for line in lines]
-    return [line.replace("-n NAMESPACE", f"-n {NAMESPACE}") for line in lines]
+    return [line.replace("NAMESPACE", NAMESPACE) for line in lines]
+
+
+class Operator(Shell):
+    """Shows if a part of a printed command lacks its namespace, because that part then acts on the first release."""
+
+    def type(self, line: str, code: int = 0) -> str:
+        elsewhere = "export KUBECONFIG=~/.kube/first && " if f" -n {NAMESPACE} " in line else ""
+        return super().type(elsewhere + line, code)
 
 
 class Lab:
@@ -41,7 +51,7 @@ class Lab:
         LOGS.mkdir(parents=True, exist_ok=True)
         self.desk = Machine("desk", DESK)
         self.workers = {name: Machine(name, number) for name, number in WORKERS.items()}
-        self.operator = Shell(self.desk, LOGS / "operator.log")
+        self.operator = Operator(self.desk, LOGS / "operator.log")
         self.writer = Writer(self.operator)
 
     def follow(self, heading: str, words: Mapping[str, object] | None = None) -> list[str]:

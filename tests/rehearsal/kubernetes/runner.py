@@ -16,7 +16,7 @@ import time
 from typing import Final
 
 from tests.rehearsal.checks import SHOWN_MAX, is_problem
-from tests.rehearsal.kubernetes.events import EVENTS, WITHOUT_KEYS
+from tests.rehearsal.kubernetes.events import EVENTS, WITHOUT_KEYS, neighbours
 from tests.rehearsal.kubernetes.lab import LOGS, RAFTCTL, Lab
 from tests.rehearsal.programs import Failure, require
 
@@ -39,6 +39,7 @@ def _run_event(lab: Lab, name: str) -> None:
     lab.refresh()
     if lab.writer.exists():
         lab.writer.begin_report()
+    first_release = neighbours.state_of_first_release(lab)
     began = time.monotonic()
     try:
         result = EVENTS[name](lab)
@@ -46,6 +47,8 @@ def _run_event(lab: Lab, name: str) -> None:
         lab.operator.type(f"{RAFTCTL} health --wait --timeout 4m")
         writes, pause, problems = ("-", "-", []) if name in WITHOUT_KEYS else _check_writes(lab)
         problems += _problems_of_doctor(lab)
+        if first_release and neighbours.state_of_first_release(lab) != first_release:
+            problems.append("the first release has changed")
     except Failure as failure:
         raise Failure(f"the event {name} failed: {failure}") from failure
     print(ROW.format(name, took, writes, pause, "FAILED" if problems else result))

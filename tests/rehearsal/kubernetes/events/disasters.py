@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from tests.rehearsal.kubernetes import images
 from tests.rehearsal.kubernetes.events import steps
 from tests.rehearsal.kubernetes.lab import RAFTCTL, Lab, shown
 from tests.rehearsal.programs import require, wait_until
@@ -12,7 +13,7 @@ from tests.rehearsal.programs import require, wait_until
 def lost_volume(lab: Lab) -> str:
     before = steps.statuses(lab)
     lab.follow("Rebuild a node")
-    lab.follow("Repair automatically")
+    lab.operator.type(f"{steps.UPGRADE} --set repair.enabled=true")
     for line in shown("Rebuild a node", {"raft-2": "raft-1"})[:2]:
         lab.operator.type(line)
     lab.wait_until_running("raft-1")
@@ -29,6 +30,9 @@ def restore(lab: Lab) -> str:
     old_id, secrets = steps.identity(lab)
     *scheduling, fetch = shown("Schedule backups")
     (name,) = [lab.operator.type(line) for line in scheduling][-1].split()
+    steps.require_refusal(
+        lab, f"helm upgrade raft deploy/helm/raft --set image={images.NEW},cluster=orders", "scheduled backups"
+    )
     lab.operator.type(fetch.replace("NAME", name))
     fetched = (lab.operator.home / name).read_bytes()
     lab.operator.type(fetch.replace("NAME", name), code=1)

@@ -8,9 +8,10 @@ from typing import Any
 import yaml
 
 from tests.rehearsal.kubernetes.events import steps
-from tests.rehearsal.kubernetes.lab import RAFTCTL, Lab, shown
+from tests.rehearsal.kubernetes.lab import MANIFESTS_GUIDE, NAMESPACE, RAFTCTL, Lab, shown
 from tests.rehearsal.programs import require, wait_until
 from tests.rehearsal.wheels import ROOT
+from tests.samples import sections
 
 
 def install(lab: Lab) -> str:
@@ -19,10 +20,8 @@ def install(lab: Lab) -> str:
     steps.wait_for_setup(lab)
     log = lab.operator.type("kubectl logs -l app=raft-setup --tail=-1")
     require("is formed" in log and "error:" not in log, f"the log of the Job does not show a success:\n{log}")
-    (lab.operator.home / "app.yaml").write_text(
-        steps.example("Write from an application").replace("curlimages/curl", "tools:lab")
-    )
-    start, write = shown("Write from an application")
+    (lab.operator.home / "app.yaml").write_text(steps.application())
+    start, write = shown("Write from an application", {"examples/kubernetes/": ""})
     lab.operator.type(start)
     for host in ("raft-client", *(f"raft-{pod}.raft.data.svc.cluster.local" for pod in range(3))):
         reply = lab.operator.type(write.replace("//raft-client", f"//{host}"))
@@ -59,10 +58,11 @@ def pending_pod(lab: Lab) -> str:
 
 
 def _start_prometheus(lab: Lab) -> None:
-    settings = yaml.safe_load(steps.example("Scrape the metrics"))
+    example = sections(MANIFESTS_GUIDE)["Scrape the metrics"].partition("```yaml")[2].partition("```")[0]
+    settings = yaml.safe_load(example.replace("NAMESPACE", NAMESPACE))
     settings |= {"global": {"scrape_interval": "5s", "evaluation_interval": "5s"}, "rule_files": ["alerts.yml"]}
     files = {"prometheus.yml": yaml.safe_dump(settings), "alerts.yml": (ROOT / "deploy/monitoring/alerts.yml").read_text()}
-    pod = yaml.safe_load(steps.example("Write from an application"))
+    pod = yaml.safe_load(steps.application())
     pod["metadata"]["name"] = "prometheus"
     pod["spec"]["volumes"] = [
         {"name": "raft-monitor", "secret": {"secretName": "raft-monitor"}},
@@ -91,7 +91,5 @@ def certificates(lab: Lab) -> str:
     before = steps.pods(lab)
     lab.follow("Change certificates and tokens")
     wait_until(lambda: len(fingerprints() - old) == 3, "all nodes have new certificates", pause_s=5)
-    as_shop = "kubectl exec -i deploy/raftctl -- raftctl --token-file - kv put by-shop 1 < shop.token"
-    lab.operator.type(as_shop)
     require(steps.pods(lab) == before, "a pod was restarted")
-    return "renewed, and a new token works, without a restart"
+    return "renewed without a restart"

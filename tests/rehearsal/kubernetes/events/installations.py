@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from tests.rehearsal.kubernetes import images
 from tests.rehearsal.kubernetes.events import steps
 from tests.rehearsal.kubernetes.lab import Lab, shown
 from tests.rehearsal.programs import require, wait_until
@@ -14,7 +15,7 @@ def wrong_image(lab: Lab) -> str:
     lab.reset()
     steps.require_refusal(lab, steps.installation("image=raft-engine:mistyped", helm="helm3"), "raft-image-must-start")
     require("raft-engine:mistyped" in lab.operator.type("kubectl events --types=Warning"), "no event names the image")
-    lab.follow("Correct a first installation", steps.FIRST_IMAGE | {"helm upgrade": "helm3 upgrade"})
+    lab.follow("Change settings, or upgrade", dict.fromkeys(steps.NEXT_IMAGE, images.NEW) | {"helm -n": "helm3 -n"})
     steps.start_writer(lab)
     return "no node got a pod, and an upgrade corrected the image"
 
@@ -23,8 +24,8 @@ def unschedulable(lab: Lab) -> str:
     lab.reset()
     lab.operator.type(steps.installation("resources.requests.memory=900Ti").replace(" --wait", ""))
     correction = f"{steps.UPGRADE} --set resources.requests.memory=256Mi --wait"
-    printed = steps.require_refusal(lab, correction, "kubectl delete statefulset")
-    lab.operator.type(re.findall(r"kubectl delete statefulset \w+ --[\w=]+", printed)[0])
+    printed = steps.require_refusal(lab, correction, "kubectl -n data delete statefulset")
+    lab.operator.type(re.findall(r"kubectl -n data delete statefulset \w+ --[\w=]+", printed)[0])
     lab.operator.type(correction)
     steps.start_writer(lab)
     return "the guard named one step, and the correction reached all pods"
@@ -33,7 +34,7 @@ def unschedulable(lab: Lab) -> str:
 def own_secrets(lab: Lab) -> str:
     lab.reset()
     for line in shown("Set up without Helm"):
-        if line.startswith(("raftctl", "kubectl create secret")):
+        if line.startswith(("raftctl", "kubectl -n data create secret")):
             lab.operator.type(line)
     values = "existingSecrets.nodes=raft,existingSecrets.raftctl=raftctl,settings.raft.heartbeat_interval_ms=9000"
     steps.require_refusal(lab, steps.installation(values), "heartbeat_interval_ms")

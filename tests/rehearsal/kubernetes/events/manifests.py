@@ -34,7 +34,7 @@ def helm_template(lab: Lab) -> str:
     lab.operator.type("kubectl rollout status statefulset/raft && kubectl rollout status deploy/raftctl")
     steps.start_writer(lab)
     before = steps.identity(lab)
-    apply("--set extraNames={kv.example.com}")  # this value runs a new Job
+    apply("--set jobLabels.again=yes")  # this value runs a new Job
     require(steps.identity(lab) == before, "the cluster or a secret was replaced")
     return "applied four times, and formed one cluster"
 
@@ -45,6 +45,7 @@ def set_up(lab: Lab) -> str:
     lab.follow("Set up without Helm", steps.FIRST_IMAGE)
     lab.writer.start("raft-client.data.svc", ca="certs/ca.crt", token="ann.token")
     lab.operator.type("kubectl apply --dry-run=server -f deploy/kubernetes/optional")
+    require(all(len(selector) == 2 for selector in steps.selectors(lab)), "a selector lacks the chart's own label")
     return "three nodes formed a cluster"
 
 

@@ -41,7 +41,7 @@ def rollbacks(lab: Lab, *, helm: str, automatically: str) -> str:
     with _taken_back(lab):
         lab.operator.type(f"{halting} --wait --timeout 45s", code=1)
         _wait_until_halted(lab)
-        lab.follow("End a halted rollout", {"helm rollback": f"{helm} rollback", "REVISION": revision})
+        lab.follow("End a halted rollout", {"helm -n": f"{helm} -n", "REVISION": revision})
     return f"{automatically} and a rollback each ended a halted rollout"
 
 
@@ -53,10 +53,50 @@ def paused_repair(lab: Lab) -> str:
     return "the first pod could not start, and paused=true repaired it"
 
 
-def last_chart(lab: Lab) -> str:
+def restart(lab: Lab) -> str:
+    (line,) = shown("Restart the pods")
+    worker = lab.get("pod raft-0")["spec"]["nodeName"]
+    lab.operator.type(f"kubectl cordon {worker} && kubectl delete pod raft-0")
+    steps.require_refusal(lab, line, "not healthy")
+    lab.operator.type(f"kubectl uncordon {worker} && kubectl wait --for=condition=Ready pod/raft-0 --timeout=3m")
+    before = steps.pods(lab)
+    lab.operator.type(line)
+    require(not before.items() & steps.pods(lab).items(), "a pod was not restarted")
+    return "refused while a pod was down, and then restarted all"
+
+
+def own_label(lab: Lab) -> str:
+    """The revisions are 1 for the last release, 2 with the label on the pods, and 3 with the label in the selectors."""
+
+    def require_selectors(*labels: str) -> None:
+        require(all(one.keys() == set(labels) for one in steps.selectors(lab)), f"the selectors are not {labels}")
+
+    _install_last_chart(lab)
+    upgrade = f"{steps.UPGRADE} --set image={images.NEW} --wait"
+    require("repeat this upgrade" in lab.operator.type(upgrade), "the notes do not name the next step")
+    require_selectors("app")
+    before = steps.pods(lab)
+    lab.operator.type(upgrade)
+    require_selectors("app", "raft-engine/node-of")
+    require(steps.pods(lab) == before, "the second upgrade has restarted a pod")
+    lab.follow("End a halted rollout", {"REVISION": 1})
+    require_selectors("app")
+    require(steps.images_of_pods(lab) == {images.RELEASED}, "a pod has not been rolled back")
+    steps.require_refusal(lab, "helm rollback raft 3", "raft-engine/node-of")
+    lab.follow("After a refused rollback")
+    require_selectors("app")
+    lab.operator.type(upgrade)
+    return f"selected by the label only while every pod had it, from {LAST_RELEASE} and back"
+
+
+def _install_last_chart(lab: Lab) -> None:
     lab.reset()
     lab.operator.type(steps.installation(f"image={images.RELEASED}").replace("deploy/", "released/deploy/"))
     steps.start_writer(lab)
+
+
+def last_chart(lab: Lab) -> str:
+    _install_last_chart(lab)
     before = steps.identity(lab)
     with _taken_back(lab):
         lab.operator.type(f"{steps.UPGRADE} --set image={images.NEW},{ONE_ZONE}")

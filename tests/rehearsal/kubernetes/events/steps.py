@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import re
 from typing import Any, Final
 
 from tests.rehearsal.kubernetes import images
-from tests.rehearsal.kubernetes.lab import GUIDE, RAFTCTL, Lab, shown
+from tests.rehearsal.kubernetes.lab import RAFTCTL, Lab, shown
 from tests.rehearsal.programs import require, wait_until
-from tests.samples import sections
+from tests.rehearsal.wheels import ROOT
 
 IMAGE_OF_GUIDE: Final = "registry.example.com/raft-engine:VERSION"
 FIRST_IMAGE: Final = {IMAGE_OF_GUIDE: images.NEW}
@@ -22,16 +21,14 @@ SHARING: Final = "antiAffinity=preferred"
 UPGRADE: Final = "helm upgrade raft deploy/helm/raft --reset-then-reuse-values"
 
 
-def example(heading: str) -> str:
-    """Return the YAML in a section of the guide."""
-    found = re.search(r"```yaml\n(.*?)```", sections(GUIDE).get(heading, ""), re.DOTALL)
-    require(found, f"{GUIDE} has no YAML in a section {heading!r}")
-    return found[1]
+def application() -> str:
+    """Return the manifest of the guide's example, with an image that the lab has."""
+    return (ROOT / "examples/kubernetes/app.yaml").read_text("utf-8").replace("curlimages/curl", "tools:lab")
 
 
 def installation(values: str = "", *, helm: str = "helm") -> str:
     """Return the guide's command that installs the chart, with the lab's timers and further values."""
-    (line,) = shown("Set up", FIRST_IMAGE | {"helm install": f"{helm} install"})
+    (line,) = shown("Set up", FIRST_IMAGE | {"helm -n": f"{helm} -n"})
     return f"{line} {SET_TIMERS} --set {values}" if values else f"{line} {SET_TIMERS}"
 
 
@@ -66,6 +63,19 @@ def pods(lab: Lab) -> dict[str, str]:
 
 def images_of_pods(lab: Lab) -> set[str]:
     return {pod["spec"]["containers"][0]["image"] for pod in lab.get("pods -l app=raft")["items"]}
+
+
+def selectors(lab: Lab) -> list[dict[str, str]]:
+    """Return the labels by which the Services and the budget select."""
+    services = [one["spec"]["selector"] for one in lab.get("services raft raft-client")["items"]]
+    return [*services, lab.get("pdb raft")["spec"]["selector"]["matchLabels"]]
+
+
+def printed_commands(output: str, first: str) -> str:
+    """Return the lines of a refusal from the one that begins with `first`, as a person would paste them."""
+    commands, found, _ = output.partition(f"\n{first}")[2].partition("\nIf this was a rollback")
+    require(found, f"the refusal has no commands that begin with {first!r}:\n{output}")
+    return first + commands
 
 
 def voters(lab: Lab) -> list[int]:

@@ -34,3 +34,26 @@ def refusals(lab: Lab) -> str:
     steps.require_refusal(lab, f"{steps.UPGRADE} --set settings.state_machine.class=Shared", "not of Shared")
     steps.require_refusal(lab, f"helm upgrade raft deploy/helm/raft --set image={images.NEW}", "--reset-then-reuse-values")
     return "a wrong setting, other names, a class, and forgotten values"
+
+
+def later_name(lab: Lab) -> str:
+    upgrade = f"{steps.UPGRADE} --set 'extraNames={{kv.example.com}}' --wait"
+    commands = steps.printed_commands(steps.require_refusal(lab, upgrade, "kv.example.com"), "mkdir")
+    lab.operator.type(f"cd $(mktemp --directory) && {commands}")
+    lab.operator.type(upgrade)
+
+    def have_the_names() -> bool:
+        names = [status["tls"]["certificate"]["names"] for status in steps.statuses(lab).values()]
+        return [{"kv.example.com", "raft-client"} <= set(of_node) for of_node in names] == [True] * 3
+
+    wait_until(have_the_names, "all nodes have the name", pause_s=3)
+    return "refused, and the printed commands added the name"
+
+
+def later_storage(lab: Lab) -> str:
+    """The lab's volumes cannot grow, so the size shrinks, which only new volumes follow."""
+    before, upgrade = steps.pods(lab), f"{steps.UPGRADE} --set storage.size=5Gi --wait"
+    lab.operator.type(steps.printed_commands(steps.require_refusal(lab, upgrade, "cannot change `storage`"), "kubectl"))
+    lab.operator.type(upgrade)
+    require(steps.pods(lab) == before, "a pod was restarted")
+    return "refused, and the printed command kept the pods"
