@@ -28,17 +28,22 @@ ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "passw
 
 def aimed(command: Command, settings: Settings) -> Command:
     """Return a command of raftctl with the options that choose the cluster of `settings`, and give access to it."""
-    options = _typed(settings)
     pod = None if _needs_own_files(command) else raftctl_pod()
-    if pod is None or not _has_the_variables(pod, settings):
-        for name, value in _of_environment(command, settings).items():
-            options[name] = options.get(name) or value
-    command = command.on_cluster(repeated_options(command.path, options)).with_config(_config_file(settings))
+    if "help" not in command.options:
+        command = _with_options(command, settings, pod)
     if pod is None:
         return command
     # A terminal lets the command ask, but would spoil redirected data.
     in_pod = pod.typed(command.argv, asks=not command.output_file)
     return in_pod.into(command.output_file).reading(command.input_file)
+
+
+def _with_options(command: Command, settings: Settings, pod: Pod | None) -> Command:
+    options = _typed(settings)
+    if pod is None or not _has_the_variables(pod, settings):
+        for name, value in _of_environment(command, settings).items():
+            options[name] = options.get(name) or value
+    return command.on_cluster(repeated_options(command.path, options)).with_config(_config_file(settings))
 
 
 def _needs_own_files(command: Command) -> bool:

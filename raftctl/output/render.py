@@ -271,9 +271,7 @@ class Output:
             context = self._settings.context_if_readable
             return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
         is_raftctl = command.program == Command.program  # subclasses of `Command` name other programs
-        if not is_raftctl or "help" in command.options:
-            return command
-        return aimed(command, self.settings_for_advice)
+        return aimed(command, self.settings_for_advice) if is_raftctl else command
 
     def _drawn_advice(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
         """Return advice with one step on each line, aligned after the label."""

@@ -86,6 +86,10 @@ def test_a_hint_of_the_raftctl_pod_can_be_pasted_outside(advice, raftctl, in_cha
     assert "http:" not in hint
 
 
+def test_the_help_is_read_in_the_pod_too(advice, in_chart):
+    assert "exec -it deploy/raftctl -- raftctl status --help" in advice("status --wrong")
+
+
 def test_a_hint_keeps_endpoints_that_its_pod_does_not_have(advice, raftctl, monkeypatch):
     monkeypatch.setenv("RAFTCTL_WORKLOAD", "deploy/shopctl")
     assert (
