@@ -37,21 +37,21 @@ def _pause_ms(system: System) -> float:
     with ExitStack() as stack:
         volume = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "volume"
         volume.mkdir()
-        _run("mkfs.ext4", "-q", f"{volume}.img", "1G")
-        _run("mount", "-o", "loop", f"{volume}.img", volume)
-        stack.callback(_run, "umount", volume)
+        run_as_root("mkfs.ext4", "-q", f"{volume}.img", "1G")
+        run_as_root("mount", "-o", "loop", f"{volume}.img", volume)
+        stack.callback(run_as_root, "umount", volume)
         system.first_data = volume / "data"
         wait_for_all(stack.enter_context(system))
         if system.leader() != 0:
             system.transfer(0)
         open_loop(system, lambda: None, seconds=1, alive=[0, 1, 2])
-        stack.callback(_run, "fsfreeze", "--unfreeze", volume)
+        stack.callback(run_as_root, "fsfreeze", "--unfreeze", volume)
         return open_loop(
-            system, lambda: _run("fsfreeze", "--freeze", volume), seconds=SECONDS, every_s=0.02, alive=[0, 1, 2]
+            system, lambda: run_as_root("fsfreeze", "--freeze", volume), seconds=SECONDS, every_s=0.02, alive=[0, 1, 2]
         ).gap_ms
 
 
-def _run(*words: str | Path) -> None:
+def run_as_root(*words: str | Path) -> None:
     status, output = subprocess.getstatusoutput(shlex.join(map(str, words)))
     if status != 0:
         raise BenchError(f"{words[0]} failed (this row needs root and a loop device): {output}")

@@ -229,6 +229,9 @@ class SteadyWriter:
     def p99_ms(self) -> float:
         return 1000 * sorted(self._took_s)[len(self._took_s) * 99 // 100]
 
+    def _next_due(self) -> float:
+        return self._begun + self._sent / self._per_s
+
     def _port_of_leader(self) -> int:
         return int(self._system.urls[self._system.leader()].rpartition(":")[2])
 
@@ -237,7 +240,7 @@ class SteadyWriter:
 
     async def _connection(self) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", self._port, ssl=self._system.context)
-        while (due := self._begun + self._sent / self._per_s) < self._until:
+        while (due := self._next_due()) < self._until:
             self._sent += 1
             await asyncio.sleep(due - time.perf_counter())
             request = put_request(self._system.api, key_name(random.randrange(self._keys)), self._value_bytes)
@@ -257,6 +260,16 @@ class SteadyWriter:
                 return (await ask(reader, writer, request))[0] == 200
         except (OSError, EOFError):
             return False
+
+
+class SaturatingWriter(SteadyWriter):
+    """Sends the next put on a connection as soon as the last one is answered."""
+
+    def __init__(self, system: System, keys: int, value_bytes: int) -> None:
+        super().__init__(system, float("inf"), keys, value_bytes)
+
+    def _next_due(self) -> float:
+        return time.perf_counter()
 
 
 def open_loop(

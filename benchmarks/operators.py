@@ -154,9 +154,12 @@ class OperatedOurs(Operated, Ours):
         super().prepare()
         self.run(sys.executable, "-m", "compileall", "-q", self.tree / "raft_engine", self.tree / "raftctl")
 
-    def control(self, *words: object, also_good: int = 0) -> bytes:
+    def control_command(self, *words: object) -> list[object]:
         options = ("-e", ",".join(self.urls), *(("--cacert", self.ca_file) if self.context else ()))
-        return self.run(sys.executable, "-m", "raftctl", *words, *options, also_good=also_good)
+        return [sys.executable, "-m", "raftctl", *words, *options]
+
+    def control(self, *words: object, also_good: int = 0) -> bytes:
+        return self.run(*self.control_command(*words), also_good=also_good)
 
     def change(self, *words: object) -> None:
         self.control(*words, "--yes", "--confirm", CLUSTER)
@@ -316,7 +319,7 @@ class OperatedEtcd(Operated, Etcd):
         status: Any = self.status(number)
         self._rebuilt = number
         self.kill(number)
-        self.data_directory(number).rename(self.directory / "retired")
+        self.data_directory(number).rename(self.data_directory(number).with_name("retired"))
         self._change_members(leader, "remove", f"{int(status['header']['member_id']):x}")
         self._change_members(leader, "add", f"n{number}", "--peer-urls", self._peers[number])
         self.restart(number)
@@ -354,7 +357,8 @@ class OperatedEtcd(Operated, Etcd):
         until("change of members", is_done, 60)
 
     def clean_up(self) -> None:
-        shutil.rmtree(self.directory / "retired", ignore_errors=True)
+        for number in range(len(self.urls)):
+            shutil.rmtree(self.data_directory(number).with_name("retired"), ignore_errors=True)
 
     def restore(self, file: Path) -> None:
         """Begin a new cluster of one member from a snapshot, and wait until it serves."""

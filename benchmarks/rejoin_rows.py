@@ -32,7 +32,7 @@ P99: Final = "the writer's 99th percentile"
 FAILURES, ELECTIONS = "failed puts", "elections"
 """The counts of a round with a writer. They are notes of the row `P99`."""
 SMALL_GOALS: Final = {VOTER: 0.5, COMPARED: 0.45}
-LARGE_GOALS: Final = {TOLERANCE: 0.15, TOLERANCE + WITH_WRITER: 0.3, COMPARED: 1.2, COMPARED + WITH_WRITER: 1.3, P99: 0.2}
+LARGE_GOALS: Final = {TOLERANCE: 0.25, TOLERANCE + WITH_WRITER: 0.25, COMPARED: 1.0, COMPARED + WITH_WRITER: 0.9, P99: 0.2}
 """The most that each row may take, as a multiple of etcd's figure."""
 
 

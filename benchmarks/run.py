@@ -46,6 +46,7 @@ from rejoin_rows import rejoin, rejoin_with_tls
 from result_rows import results
 from rows import ENGINE_GROUPS, Group, Options, Row
 from secured_rows import secured
+from slow_rejoin import rejoin_on_slow_disks
 from slow_rows import SLOW_GROUPS
 from surroundings import ROOT, about, at_least_one, busy_processors, end_on_sigterm, stem_for
 from systems import NO_TLS, TLS_MODES, BenchError, is_compiled
@@ -61,7 +62,7 @@ GROUPS = (
     | {"results": results}
     | COMMAND_GROUPS
     | OPERATION_GROUPS
-    | {"rejoin": rejoin, "rejoin-tls": rejoin_with_tls}
+    | {"rejoin": rejoin, "rejoin-tls": rejoin_with_tls, "rejoin-slow": rejoin_on_slow_disks}
 )
 PUBLISHED = "published.json"
 ROUNDS_MIN = 3

@@ -286,4 +286,5 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "operations",
         "rejoin",
         "rejoin-tls",
+        "rejoin-slow",
     ] == listed
