@@ -72,11 +72,15 @@ def to_install(observed: Observation) -> Advice:
     return Advice(Command("cluster new", observed.cluster or NAME, HOST), "then", Command("cluster apply", package=DIR))
 
 
-def to_install_release(observed: Observation) -> Advice:
-    """Return how an outdated member gets the release of the others."""
+def to_install_release(
+    observed: Observation, by_hand: Hint = "start that node with the release of the other members"
+) -> Advice:
+    """Return how all nodes get the same release. `by_hand` is the advice for nodes that are neither services nor pods."""
     if observed.are_services:
-        return Advice("install the release of the other members", Command("cluster apply", package=DIR))
-    return Advice("start that node with the release of the other members")
+        return Advice("to upgrade the remaining nodes", Command("cluster apply", package=DIR))
+    if observed.is_in_pods:
+        return Advice(f"wait for the rollout; if it has halted, see {pods.SETTINGS}")
+    return Advice(by_hand)
 
 
 def to_grow(observed: Observation) -> Advice:

@@ -11,7 +11,7 @@ from typing import Final
 
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
 from raft_engine.common.net.endpoint_urls import exposes_secret
-from raftctl.advice import DIR, FILE, Advice, Command, Hint, OtherCommand, see
+from raftctl.advice import FILE, Advice, Command, Hint, OtherCommand, see
 from raftctl.checks.deployment_advice import RUNS_EARLIER_RELEASE, to_change_settings, to_grow, to_install_release
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import link_obstacles
@@ -420,21 +420,15 @@ def _engine_versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report nodes whose versions differ from each other, or else from the version of raftctl."""
     versions = sorted({status.version for status in facts.now.statuses if status.version})
     if len(versions) > 1:
-        yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(versions)}", _to_finish_upgrade(facts))
+        restart = Command("rolling-restart", driver="command")
+        by_hand = Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
+        fix = to_install_release(facts.now, by_hand)
+        yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(versions)}", fix)
     elif versions and facts.version and facts.version not in versions:
         evidence = f"raftctl has version {facts.version}, the nodes have {versions[0]}"
         harmless = "no action is needed during an upgrade, because consecutive versions are compatible"
         fix = Advice(harmless, f"otherwise use version {versions[0]} of raftctl")
         yield Diagnosis(Severity.INFO, evidence, fix)
-
-
-def _to_finish_upgrade(facts: DoctorInput) -> Advice:
-    if facts.now.are_services:
-        return Advice("to upgrade the other nodes", Command("cluster apply", package=DIR))
-    if facts.now.is_in_pods:
-        return Advice(f"wait for the rollout; if it has halted, see {pods.SETTINGS}")
-    restart = Command("rolling-restart", driver="command")
-    return Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
 
 
 def _upgrade_finished(facts: DoctorInput) -> Iterator[Diagnosis]:
