@@ -14,9 +14,6 @@ To run one test for each case, with pytest:
     def test_my_log(case, tmp_path):
         case(lambda: MyLog(tmp_path))
 
-For each case of openraft's suite, `OPENRAFT_CASES` names the case here that tests the same, or the
-reason why there is none.
-
 Source: openraft `testing/log/suite.rs` (HEAD, 45 cases); the cases about reopening, threads,
 failures and bounds are our own.
 """
@@ -50,13 +47,11 @@ from raft_engine.testing.storage_cases.given import (
 )
 from raft_engine.testing.storage_cases.logs import LOG_CASES
 from raft_engine.testing.storage_cases.node_start import START_CASES
-from raft_engine.testing.storage_cases.openraft import OPENRAFT_CASES
 from raft_engine.testing.storage_cases.snapshots import SNAPSHOT_CASES
 from raft_engine.testing.storage_cases.state_machines import STATE_MACHINE_CASES
 
 __all__ = [
     "LOG_CASES",
-    "OPENRAFT_CASES",
     "SNAPSHOT_CASES",
     "START_CASES",
     "STATE_MACHINE_CASES",

@@ -33,7 +33,7 @@ RELEASED = {
     "raft_engine.testing.sim_workload": "",
     "raft_engine.testing.simulator": "Faults Simulation",
     "raft_engine.testing.snapshot_scripts": "SNAPSHOT_SCRIPTS snapshot_subject",
-    "raft_engine.testing.storage_suite": "LOG_CASES OPENRAFT_CASES MachineMaker run_suite",
+    "raft_engine.testing.storage_suite": "LOG_CASES MachineMaker run_suite",
     "raft_engine.transport.local": "LocalNetwork LocalTransport",
     # Undocumented, but a store written against 0.1.0 or 0.2.0 had no other way to get them.
     "raft_engine.storage.snapshot_format": "check_snapshot encode_snapshot new_snapshot_id read_chunks",

@@ -20,10 +20,8 @@ from raft_engine.storage.interface import LogStorage, SnapshotStorage
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.memory import MemoryLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
-from raft_engine.testing.storage_cases.snapshots import check_a_snapshot_goes_from_one_store_to_another
 from raft_engine.testing.storage_suite import (
     LOG_CASES,
-    OPENRAFT_CASES,
     SNAPSHOT_CASES,
     START_CASES,
     STATE_MACHINE_CASES,
@@ -34,6 +32,7 @@ from raft_engine.testing.storage_suite import (
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.log_id import LogId
 from tests.storage.memory_snapshots import MemorySnapshots
+from tests.storage.openraft_cases import OPENRAFT_CASES, check_a_snapshot_goes_from_one_store_to_another
 
 
 def in_memory(store: LogStorage | SnapshotStorage) -> Callable[[], LogStorage | SnapshotStorage]:

@@ -178,6 +178,6 @@ def breaking(chunks: Iterable[bytes]) -> Iterator[bytes]:
     raise Broken
 
 
-def cases_in(names: Mapping[str, Any], *, without: object = None) -> list[Any]:
-    """Return the `check_` functions among a module's names, in the order of their definitions, except `without`."""
-    return [case for name, case in names.items() if name.startswith("check_") and case is not without]
+def cases_in(names: Mapping[str, Any]) -> list[Any]:
+    """Return the `check_` functions among a module's names, in the order of their definitions."""
+    return [case for name, case in names.items() if name.startswith("check_")]

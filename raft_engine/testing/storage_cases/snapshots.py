@@ -245,27 +245,4 @@ def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(snapshots: 
     assert b"".join(sent) == expected
 
 
-def check_a_snapshot_goes_from_one_store_to_another(open_source: OpenSnapshots, open_target: OpenSnapshots) -> None:
-    """This case needs two stores, so it is not in `SNAPSHOT_CASES`."""
-    source = open_source()
-    target = open_target()
-    target.build(log_id(1, 5), stored(1, 1, 1), [b"older"])
-    meta = source.build(log_id(3, 50), stored(2, 9, 1, 2, 3), _CHUNKS)
-    for offset, data in _shipped(source, meta, 1000):
-        target.receive(meta, offset, data, done=offset + len(data) == meta.size_bytes)
-    target.adopt(meta)
-    assert target.newest() == meta
-    assert list(target.open(meta)) == _CHUNKS
-    assert target.receive(meta, 0, b"", done=False) == (meta.size_bytes, True)
-    target.adopt(meta)
-    target.close()
-    target = open_target()
-    assert target.newest() == meta
-    assert list(target.open(meta)) == list(source.open(meta))
-    target.close()
-    source.close()
-
-
-SNAPSHOT_CASES: list[Callable[[OpenSnapshots], None]] = cases_in(
-    globals(), without=check_a_snapshot_goes_from_one_store_to_another
-)
+SNAPSHOT_CASES: list[Callable[[OpenSnapshots], None]] = cases_in(globals())

@@ -9,8 +9,31 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raft_engine.testing.storage_cases import logs, node_start, snapshots, state_machines
+from raft_engine.testing.storage_cases.given import OpenSnapshots, log_id, stored
 
 _NO_STREAMS = "there is one way to read, `read`: the sender asks for the next part when it needs it"
+
+
+def check_a_snapshot_goes_from_one_store_to_another(open_source: OpenSnapshots, open_target: OpenSnapshots) -> None:
+    """This case needs two stores, so it is not in `SNAPSHOT_CASES`."""
+    source = open_source()
+    target = open_target()
+    target.build(log_id(1, 5), stored(1, 1, 1), [b"older"])
+    meta = source.build(log_id(3, 50), stored(2, 9, 1, 2, 3), snapshots._CHUNKS)
+    for offset, data in snapshots._shipped(source, meta, 1000):
+        target.receive(meta, offset, data, done=offset + len(data) == meta.size_bytes)
+    target.adopt(meta)
+    assert target.newest() == meta
+    assert list(target.open(meta)) == snapshots._CHUNKS
+    assert target.receive(meta, 0, b"", done=False) == (meta.size_bytes, True)
+    target.adopt(meta)
+    target.close()
+    target = open_target()
+    assert target.newest() == meta
+    assert list(target.open(meta)) == list(source.open(meta))
+    target.close()
+    source.close()
+
 
 OPENRAFT_CASES: dict[str, Callable[..., None] | str] = {
     "last_membership_in_log_initial": logs.check_a_new_log_has_no_membership,
@@ -57,5 +80,5 @@ OPENRAFT_CASES: dict[str, Callable[..., None] | str] = {
     "snapshot_meta_optional": snapshots.check_a_snapshot_of_nothing_is_allowed,
     "apply_single": state_machines.check_every_entry_has_a_result,
     "apply_multiple": state_machines.check_results_come_in_the_order_of_the_entries,
-    "transfer_snapshot": snapshots.check_a_snapshot_goes_from_one_store_to_another,
+    "transfer_snapshot": check_a_snapshot_goes_from_one_store_to_another,
 }
