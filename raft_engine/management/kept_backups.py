@@ -134,10 +134,6 @@ class KeptBackups:
         self._kept: KeptBackup | None = None
         self._expiring: asyncio.Task[None] | None = None
 
-    @property
-    def is_empty(self) -> bool:
-        return self._kept is None
-
     async def begin(self, make: Make) -> KeptBackup:
         """Begin to create a backup.
 

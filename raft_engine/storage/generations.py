@@ -102,7 +102,7 @@ def claim_log(path: Path, files: Files) -> None:
         StorageFailed: The disk failed.
     """
     with disk_errors("checking the log's generation", path):
-        if not _has_log(path, files):
+        if not has_log(path, files):
             _name_next_log(path, files)
             return
         log_generation = read_generation(path, files)
@@ -123,7 +123,7 @@ def claim_log(path: Path, files: Files) -> None:
     )
 
 
-def _has_log(path: Path, files: Files) -> bool:
+def has_log(path: Path, files: Files) -> bool:
     """Return whether a log was created in a data directory. Every log has the file `MARKS_NAME`."""
     return files.exists(path / LOG_DIRECTORY / MARKS_NAME)
 
@@ -176,7 +176,7 @@ def check_generation(path: Path, files: Files) -> None:
         NewerFormat: A later version wrote the data.
         OSError: A system call failed.
     """
-    if not _has_log(path, files):
+    if not has_log(path, files):
         return
     generation = read_generation(path, files)
     stored = read_generations(path, files)

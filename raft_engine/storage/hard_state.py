@@ -83,10 +83,6 @@ class HardStateFile:
         with on_error(self._slots.close):
             self.value, self.generations, self.owner = _decode(self._slots.value, self._path)
 
-    @property
-    def is_dirty(self) -> bool:
-        return self._slots.is_dirty
-
     def save(self, hard_state: HardState, generations: Generations | None = None) -> None:
         """Replace the hard state, and the generations if they are given. The change is durable
         after `sync`.

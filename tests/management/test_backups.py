@@ -189,7 +189,7 @@ async def test_the_next_one_waits_until_the_last_is_read(http, monkeypatch):
 async def test_it_is_dropped_when_it_was_not_requested_for_a_long_time(http, endpoint, monkeypatch):
     monkeypatch.setattr(kept_backups, "KEPT_S", 0.0)
     made = (await http.post("/v1/backup")).json()
-    await until(lambda: endpoint.server.app.context.backups.is_empty)
+    await until(lambda: endpoint.server.app.context.backups._kept is None)
     assert (await http.get(f"/v1/backup/{made['id']}")).status_code == 404
 
 

@@ -169,7 +169,7 @@ def log_is_durable(log: SegmentLog) -> bool:
     """Tell whether everything so far has been synced: the store's own books, checked against by
     what is found later.
     """
-    return not log._hard_state.is_dirty and all(segment.durable >= segment.end for segment in log._segments)
+    return not log._hard_state._slots.is_dirty and all(segment.durable >= segment.end for segment in log._segments)
 
 
 def calls_of(script: list[Callable], directory: Path) -> int:

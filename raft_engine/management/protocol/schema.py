@@ -14,6 +14,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from raft_engine.common.replies import ProblemLeader
 from raft_engine.common.status_reply import DEPRECATED, HintStep, Status
+from raft_engine.kv.commands import OPERATIONS_MAX
 
 _INT64_MAX = 2**63 - 1
 """The largest signed 64-bit number, which every language can represent."""
@@ -265,10 +266,6 @@ class CheckOperation(msgspec.Struct, frozen=True, kw_only=True, tag_field="op", 
 
 
 Operation = PutOperation | DeleteOperation | CheckOperation
-
-OPERATIONS_MAX = 4096
-"""The maximum number of operations in one atomic entry, as many as an engine appends in one
-batch."""
 
 
 class OperationsRequest(Mutation, frozen=True, kw_only=True):

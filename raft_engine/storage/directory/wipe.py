@@ -53,11 +53,12 @@ from raft_engine.storage.directory.wipe_plans import (
     new_name,
     notes_in,
 )
-from raft_engine.storage.directory.wipe_state import NOTHING_RESTORABLE, UNNAMED, Stored, has_log, read_stored, save_stored
+from raft_engine.storage.directory.wipe_state import NOTHING_RESTORABLE, UNNAMED, Stored, read_stored, save_stored
 from raft_engine.storage.files import Files, disk_errors, make_directory, sync_directories, unlink_if_present
 from raft_engine.storage.generations import (
     NOTE_NAME,
     belongs,
+    has_log,
     new_generation,
     read_generation,
     write_generation,

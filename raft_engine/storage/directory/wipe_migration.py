@@ -21,10 +21,11 @@ from raft_engine.storage.directory.wipe_plans import (
     load_plan,
     notes_in,
 )
-from raft_engine.storage.directory.wipe_state import NOTHING_RESTORABLE, UNNAMED, has_log, read_stored
+from raft_engine.storage.directory.wipe_state import NOTHING_RESTORABLE, UNNAMED, read_stored
 from raft_engine.storage.files import Files
 from raft_engine.storage.generations import (
     ensure_generation,
+    has_log,
     new_generation,
     save_generations,
 )

@@ -15,8 +15,6 @@ from raft_engine.storage.hard_state import (
     read_generations,
     read_hard_state,
 )
-from raft_engine.storage.log.checks import MARKS_NAME
-from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.types.hard_state import Recovery
 
 UNNAMED: Final = ""
@@ -34,10 +32,6 @@ class Stored(NamedTuple):
 
     def as_generations(self) -> Generations:
         return Generations(generation=self.current, retired=self.restorable)
-
-
-def has_log(directory: Path, files: Files) -> bool:
-    return files.exists(directory / LOG_DIRECTORY / MARKS_NAME)
 
 
 def read_stored(path: Path, files: Files) -> Stored:

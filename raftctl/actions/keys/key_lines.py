@@ -34,9 +34,8 @@ from raftctl.actions.keys.foreign_exports import CONSUL, ETCD, HEAD_CHARACTERS, 
 from raftctl.actions.keys.key_changes import no_room
 from raftctl.advice import FILE, Advice, Command, Hint
 from raftctl.errors import CtlError, usage
+from raftctl.keys.values import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
-KEY_BYTES_MAX: Final = 1024
-VALUE_BYTES_MAX: Final = 1024 * 1024
 LINE_CHARACTERS_MAX: Final = 8 * VALUE_BYTES_MAX
 """JSON may take six characters for a byte."""
 _FIRST: Final = 0b01

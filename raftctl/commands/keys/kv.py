@@ -14,7 +14,6 @@ from raftctl.actions.keys import held_locks
 from raftctl.actions.keys.coordination_support import requiring_coordination
 from raftctl.actions.keys.expiring_keys import with_ttl
 from raftctl.actions.keys.key_changes import OWN_PREFIX
-from raftctl.actions.keys.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.keys.key_listing import Content, listed, pages_of, read_named
 from raftctl.actions.keys.key_requests import new_call, pages, read_key
 from raftctl.actions.keys.key_usage import read_usage
@@ -30,7 +29,7 @@ from raftctl.config.settings import Engine, OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.keys.calls import ForgottenError
-from raftctl.keys.values import check_key
+from raftctl.keys.values import VALUE_BYTES_MAX, check_key
 from raftctl.output.render import Page
 from raftctl.output.tables import Column
 from raftctl.session import Session
