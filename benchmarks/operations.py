@@ -10,7 +10,7 @@ The rows compare these commands of ours with those of etcdctl:
 
     backup, verify          `backup save` and `backup verify`; `snapshot save` and `snapshot status`
     restore                 `new-cluster --from`; `snapshot restore`; each with a start, until a read succeeds
-    digest                  `verify digest` (SHA-256); `endpoint hashkv` (CRC-32C); each on all nodes
+    digest                  `verify digest` (XXH3-128); `endpoint hashkv` (CRC-32C); each on all nodes
     list keys               `kv list -o name`; `get --prefix --keys-only`
     delete a prefix         `kv delete --prefix`; `del --prefix`; each right after the puts
     disk of a node          the median, for ours after a snapshot and a purge

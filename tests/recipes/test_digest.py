@@ -75,7 +75,7 @@ def test_different_values_have_different_digests():
 
 
 def test_the_digests_stay_those_of_this_format():
-    assert "cbfbff7145edc26e" == digest(different_values())[:16]
+    assert "0aad96897b247f93" == digest(different_values())[:16]
 
 
 def test_a_shared_object_equals_its_copies():

@@ -443,7 +443,7 @@ def test_a_reservation_ends_the_read_of_an_earlier_mark_unless_a_caller_waits_fo
     may_go_on.set()
     assert is_in_file == (not is_requested)
     assert log.store.digest_at(log.store.last_applied.index).value.result() == digest(log.store)
-    assert requested is None or len(requested.value.result()) == 64
+    assert requested is None or len(requested.value.result()) == 32
     assert not log.store.damage
 
 
