@@ -22,7 +22,7 @@ def test_each_node_is_rebuilt_from_the_others_and_keeps_that_through_a_kill(clus
         receipt = rejoin(cluster, node).data
         assert receipt["node"] == node.node_id
         assert node.node_id not in receipt["barrier"]["acked_by"]
-        assert len(receipt["proof"]["digest"]) == 64
+        assert len(receipt["proof"]["digest"]) == 32
         assert (node.data / receipt["retired_to"]).is_dir()
         assert node.status()["incarnation"] == incarnation
         assert_whole(cluster, node)
