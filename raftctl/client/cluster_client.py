@@ -42,6 +42,8 @@ from raftctl.errors import CtlError, or_error
 
 T = TypeVar("T")
 
+_PEER_WAIT_S: Final = 2.0
+"""How long a node waits for a peer that it probes."""
 _STATUS: Final = "/v1/status"
 _JSON: Final = {"content-type": "application/json"}
 _PART_WITHIN_S: Final = 60.0
@@ -84,8 +86,8 @@ class HttpClusterClient:
     def last_poll(self) -> Observation | None:
         return self._nodes.last_poll
 
-    def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
-        return self._nodes.observe(full_timeout_for=full_timeout_for)
+    def observe(self, *, full_timeout_for: Container[int] = (), brief_for: Container[int] = ()) -> Observation:
+        return self._nodes.observe(full_timeout_for=full_timeout_for, brief_for=brief_for)
 
     def stay_with_cluster(self) -> None:
         """Do not follow the nodes into a new cluster, as after a recovery, because a plan relies on this one's revisions."""
@@ -110,8 +112,11 @@ class HttpClusterClient:
             return self._get_each(nodes, "/v1/settings/compare", models.NodeSettings, {"if-match": f'"{tokens_tag}"'})
         return self._get_each(nodes, "/v1/settings", models.NodeSettings)
 
-    def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
-        replies = self._get_each(nodes, "/v1/cluster", models.Peers, wait_s=2.0)  # a node waits that long for a peer
+    def unreached_peers(self, nodes: Sequence[int], skip: Sequence[int] = ()) -> Mapping[int, set[int]]:
+        query = f"?skip={','.join(map(str, skip))}" if skip else ""
+        replies = {**self._get_each(nodes, f"/v1/cluster{query}", models.Peers, wait_s=_PEER_WAIT_S)}
+        if older := [node for node, one in replies.items() if isinstance(one, CtlError) and one.code == "unknown_parameter"]:
+            replies |= self._get_each(older, "/v1/cluster", models.Peers, wait_s=_PEER_WAIT_S)
         return {node: one.unreached for node, one in replies.items() if isinstance(one, models.Peers)}
 
     def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:

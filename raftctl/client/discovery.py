@@ -35,6 +35,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftctl.advice import see
+from raftctl.client import parallel
 from raftctl.client.addressing import Search
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http import Http, NoTimeLeftError
@@ -105,6 +106,8 @@ class Discovery:
 
         `get` returns this error at once, so that later polls do not wait for that home again.
         """
+        self._last_silences: dict[str, CtlError] = {}
+        """The error of each URL that was silent in round 1 of the last poll."""
         self.last_poll: Observation | None = None
         self._leader: int | None = None
         self._must_judge_release = refuses_old_nodes
@@ -117,16 +120,17 @@ class Discovery:
         if statuses:
             self._must_judge_release = False
 
-    def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
+    def observe(self, *, full_timeout_for: Container[int] = (), brief_for: Container[int] = ()) -> Observation:
         """Poll all endpoints and, as soon as an endpoint answers, the members that are not endpoints.
 
         One unresponsive node among several delays the result only briefly, and becomes a row with an error. A
         slow node must not be mistaken for a dead node, so the full request timeout is used in three cases: if
         no node answers (this machine may be busy), for the leader that the other nodes name, and for the
-        nodes in `full_timeout_for`.
+        nodes in `full_timeout_for`. Once all other members have answered, those in `brief_for` get only a moment more.
         """
         # Round 1: ask the endpoints, and the members that they name.
-        outcomes = self._ask_until_any_answers(is_thorough=full_timeout_for is ALL_NODES)
+        outcomes = self._ask_until_any_answers(brief_for, is_thorough=full_timeout_for is ALL_NODES)
+        self._last_silences = _silent_errors(outcomes)
 
         # Round 2: decide which cluster is meant.
         earlier_id = self.identity.id
@@ -156,22 +160,22 @@ class Discovery:
 
     # -- round 1: endpoints and members -------------------------------------------------------------
 
-    def _ask_until_any_answers(self, *, is_thorough: bool) -> dict[str, _Outcome]:
+    def _ask_until_any_answers(self, brief_for: Container[int], *, is_thorough: bool) -> dict[str, _Outcome]:
         """Poll with the short timeout, and then with the full one if no node answers. A thorough poll skips the first."""
         if is_thorough:
             return self._ask_endpoints_and_members(self._http.full_timeout_s)
-        outcomes = self._ask_endpoints_and_members(self._http.poll_timeout_s)
+        outcomes = self._ask_endpoints_and_members(self._http.poll_timeout_s, brief_for)
         if self.may_wait and all(map(_is_silent, outcomes.values())):
             return self._ask_endpoints_and_members(self._http.full_timeout_s)
         return outcomes
 
-    def _ask_endpoints_and_members(self, within_s: float) -> dict[str, _Outcome]:
+    def _ask_endpoints_and_members(self, within_s: float, brief_for: Container[int] = ()) -> dict[str, _Outcome]:
         """Return the outcomes of the endpoints, followed by those of the members' homes.
 
         A URL is left out if only an outdated membership, or the membership of another cluster, names it. So is a
         home that gave no status, if its member has answered elsewhere.
         """
-        asked, outcomes = self._follow_memberships(within_s)
+        asked, outcomes = self._follow_memberships(within_s, brief_for)
         answers = self._answers_of_expected_cluster(outcomes)
         id_by_home = _ids_by_home(_members(answers))
         homes_with_status = id_by_home.keys() & _statuses(outcomes).keys()
@@ -179,7 +183,7 @@ class Discovery:
         relevant = {*self.endpoints, *homes_with_status, *homes_of_unheard}
         return {url: outcomes[url] for url in asked if url in outcomes and url in relevant}
 
-    def _follow_memberships(self, within_s: float) -> tuple[list[str], dict[str, _Outcome]]:
+    def _follow_memberships(self, within_s: float, brief_for: Container[int]) -> tuple[list[str], dict[str, _Outcome]]:
         """Ask the endpoints, and each member as soon as a reply names it. Return the URLs asked, and the outcomes so far.
 
         `within_s` is the timeout of the endpoints. The other URLs always get the short timeout.
@@ -192,7 +196,8 @@ class Discovery:
         asking = ParallelCalls(ask)
         asking.add(asked)
         outcomes: dict[str, _Outcome] = {}
-        while (arrival := asking.next()) is not None:
+        awaited: list[str] = []
+        while arrival := asking.next(parallel.ALONE_S if self._may_leave(awaited, outcomes, brief_for) else None):
             replying_url, reply = arrival
             outcomes[replying_url] = self._outcome_of(reply, replying_url)
             awaited = self._urls_to_await(outcomes)
@@ -201,7 +206,16 @@ class Discovery:
             asked += unasked
             if not awaited:
                 break  # any request that is still open no longer matters
+        for url in awaited:
+            outcomes[url] = self._last_silences.get(url) or CtlError("unreachable", f"{url}: it has not answered yet")
         return asked, outcomes
+
+    def _may_leave(self, awaited: Sequence[str], outcomes: Mapping[str, _Outcome], brief_for: Container[int]) -> bool:
+        """Return whether only homes of members in `brief_for` are awaited. A leader is not left, as round 5 would ask it again."""
+        answers = self._answers_of_expected_cluster(outcomes) if brief_for else []
+        leaders = {one.status.leader for one in answers}
+        homes = {home for home, node in _ids_by_home(_members(answers)).items() if node in brief_for and node not in leaders}
+        return bool(awaited) and homes.issuperset(awaited)
 
     def _urls_to_await(self, outcomes: Mapping[str, _Outcome]) -> list[str]:
         """Return the URLs whose outcomes are still needed: endpoints, and homes of members that have answered nowhere."""

@@ -84,8 +84,12 @@ class ClusterClient(Protocol):
     def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:
         """Return the refusal of each node that says in advance that the caller lacks this role."""
 
-    def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
-        """Return the members that each node cannot reach. Nodes that do not report this are left out."""
+    def unreached_peers(self, nodes: Sequence[int], skip: Sequence[int] = ()) -> Mapping[int, set[int]]:
+        """Return the members that each node cannot reach. Nodes that do not report this are left out.
+
+        Args:
+            skip: Members that need not be probed. The result says nothing about them.
+        """
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
         """Return by how many seconds, at least and at most, the clock of each node is ahead. Nodes

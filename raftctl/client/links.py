@@ -17,7 +17,8 @@ def with_links(client: ClusterClient, observed: Observation) -> Observation:
     """Return the poll with the links that fail twice. A busy machine may miss one reply."""
     members = [node for node in observed.membership.members if observed.is_up(node) and observed.moved_from(node) is None]
     links = frozenset(itertools.permutations(members, 2))
-    return observed.with_broken_links(_failing(client, _failing(client, links)))
+    absent = sorted(set(observed.membership.members).difference(members))
+    return observed.with_broken_links(_failing(client, _failing(client, links, absent), absent))
 
 
 def with_links_for_handover(client: ClusterClient, observed: Observation, deadline: Deadline) -> Observation:
@@ -30,7 +31,7 @@ def with_links_for_handover(client: ClusterClient, observed: Observation, deadli
     return with_links(client, observed)
 
 
-def _failing(client: ClusterClient, links: frozenset[tuple[int, int]]) -> frozenset[tuple[int, int]]:
+def _failing(client: ClusterClient, links: frozenset[tuple[int, int]], absent: list[int]) -> frozenset[tuple[int, int]]:
     """Have the source of each link probe its peers, and return the links whose target it does not reach."""
-    unreached = client.unreached_peers(sorted({source for source, _target in links}))
+    unreached = client.unreached_peers(sorted({source for source, _target in links}), absent)
     return frozenset((source, target) for source, target in links if target in unreached.get(source, ()))

@@ -121,8 +121,8 @@ class EngineClient(HttpClusterClient):
             nodes=self._nodes,
         )
 
-    def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
-        observed = super().observe(full_timeout_for=full_timeout_for)
+    def observe(self, *, full_timeout_for: Container[int] = (), brief_for: Container[int] = ()) -> Observation:
+        observed = super().observe(full_timeout_for=full_timeout_for, brief_for=brief_for)
         self._members.note_poll(observed)
         return observed
 

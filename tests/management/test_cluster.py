@@ -114,6 +114,16 @@ def members(*numbers: int) -> list[FakeNode]:
     return list(nodes.values())
 
 
+async def test_a_skipped_member_is_not_asked():
+    node, *_ = members(1, 2, 3)
+    asked, ask = [], node.ask
+    node.ask = lambda other: asked.append(other) or ask(other)
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(ManagementApp(node)), base_url="http://testserver") as client:
+        body = (await client.get("/v1/cluster?skip=3,9")).json()
+        assert (await client.get("/v1/cluster?skip=3,x")).status_code == 400
+    assert (asked, body["members"]["3"]["error"]["code"], body["reachable"]) == ([2], "unreachable", 2)
+
+
 async def look(node, **headers: str) -> dict:
     app = ManagementApp(node)
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://testserver") as client:

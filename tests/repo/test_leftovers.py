@@ -14,6 +14,11 @@ LEFTOVERS = [
         "A node of 0.9.0 has another hash of a copied file.",
     ),
     (
+        "raftctl/client/cluster_client.py",
+        "if older :=",
+        "A node of 0.9.0 refuses `skip` in `/v1/cluster`.",
+    ),
+    (
         "raftctl/keys/listing.py",
         "_read_unknown_ttls",
         "The changes of 0.9.0 have no ttls and no renewals.",

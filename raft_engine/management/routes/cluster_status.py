@@ -6,7 +6,7 @@ The nodes ask each other over their raft addresses, as members: no token of a cl
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -52,15 +52,16 @@ async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress) -> Answ
         return schema.MemberError("malformed", f"{address.raft}: {error}")
 
 
-async def poll_members(node: NodeControl) -> schema.Cluster:
-    """Return the state of the cluster: the status of every member, and the quorum."""
+async def poll_members(node: NodeControl, skipped: Container[NodeId] = ()) -> schema.Cluster:
+    """Return the state of the cluster: the status of every member, and the quorum. Skipped members count as unreachable."""
     counts = await node.counts.read(node.store, node.cluster_id)
     metrics = metrics_of(node)
     view = status_body(node, metrics, counts)
     membership = metrics.membership.membership
-    others = [node_id for node_id in sorted(membership.nodes) if node_id != node.node_id]
+    others = [node_id for node_id in sorted(membership.nodes) if node_id != node.node_id and node_id not in skipped]
     results = await asyncio.gather(*(_ask(node, node_id, membership.nodes[node_id]) for node_id in others))
-    answers = dict(zip(others, results, strict=True))
+    answers: dict[NodeId, Answer] = dict.fromkeys(membership.nodes, schema.MemberError("unreachable", "it was not asked"))
+    answers.update(zip(others, results, strict=True))
     if node.node_id in membership.nodes:
         answers[node.node_id] = msgspec.to_builtins(view, str_keys=True)
     voters = set(membership.voter_ids())

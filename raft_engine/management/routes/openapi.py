@@ -55,6 +55,7 @@ _PARAMETERS: Final[dict[str, str]] = {
     "key": "Only this key.",
     "key_base64": "The same as key, for keys that are not UTF-8.",
     "after_revision": "Pass `upto_revision` from the previous reply. Without it, the reply only gives the present revision.",
+    "skip": "Ids of members that are not asked and count as unreachable, separated by commas.",
     "limit": "Maximum number of items; default 100.",
     "after": "List or delete keys after this key. Pass `next` from the previous reply.",
     "upto_revision": "Required. Keys with a higher revision are kept. Pass the X-Raft-Applied of an earlier read.",

@@ -116,10 +116,13 @@ def _known_etag(call: Call) -> str | None:
     "GET /v1/cluster",
     Role.MONITOR,
     "The state of the quorum, and every member's status, fetched over the Raft ports.",
+    query=("skip",),
     replies={200: schema.Cluster},
 )
 async def cluster(call: Call) -> Reply:
-    return json_reply(await poll_members(call.context.node))
+    listed = call.query.get("skip", b"")
+    skipped = {parse_count(one, "skip", 1, 2**64 - 1) for one in listed.split(b",")} if listed else set()
+    return json_reply(await poll_members(call.context.node, skipped))
 
 
 @routes.add(

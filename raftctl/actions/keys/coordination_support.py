@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from raftctl.cluster.observation import ALL_NODES
 from raftctl.command_table import instead_on_etcd
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError
@@ -16,7 +17,8 @@ def requiring_coordination(session: Session, what: str) -> Iterator[None]:
     """Run a block that watches keys or writes expiring ones, or refuse it with the reason.
 
     All nodes are polled first, so that the poll can refuse one of an unsupported release. Any node may become the leader,
-    which then has to expire the keys. A cluster without the store is recognised by its answer to a request of the block.
+    which then has to expire the keys. A follower that hangs is not awaited.
+    A cluster without the store is recognised by its answer to a request of the block.
 
     Args:
         what: The command as the user knows it, such as `kv put --ttl`.
@@ -26,7 +28,7 @@ def requiring_coordination(session: Session, what: str) -> Iterator[None]:
     """
     if session.settings.engine is Engine.ETCD:
         raise CtlError("not_supported", f"{what} does not work on etcd", hint=instead_on_etcd(session.command))
-    session.client.observe()
+    session.engine.observe(brief_for=ALL_NODES)
     try:
         yield
     except CtlError as error:

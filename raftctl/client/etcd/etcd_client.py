@@ -249,11 +249,11 @@ class EtcdClient:
             raise CtlError("other_node", f"{url} leads to several members", hint=TO_NAME_MEMBER)
         return metrics
 
-    def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
+    def unreached_peers(self, nodes: Sequence[int], skip: Sequence[int] = ()) -> Mapping[int, set[int]]:
         unreached = {}
         for node, metrics in ask_each(self.metrics, nodes).items():
             if isinstance(metrics, Metrics) and metrics.active_peers is not None:
-                ids = {peer: f"{member.id:x}" for peer, member in self._poller.members.items() if peer != node}
+                ids = {peer: f"{member.id:x}" for peer, member in self._poller.members.items() if peer not in {node, *skip}}
                 unreached[node] = {peer for peer, member_id in ids.items() if member_id not in metrics.active_peers}
         return unreached
 

@@ -158,7 +158,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
     if why_too_old(before.statuses):  # such nodes lack the further requests, and `examine` reports nothing else
         return DoctorInput(before=before, now=before, has_two_polls=False)
     clocks = _clocks(session, before)
-    second_poll = _second_poll(session) if polls_twice else None
+    second_poll = _second_poll(session, before) if polls_twice else None
     has_two_polls = second_poll is not None
     now = before if second_poll is None else second_poll
     node_settings = _node_settings(session, now)
@@ -354,11 +354,12 @@ def _backup_problem(session: Session, observed: Observation) -> str:
     return "" if check.condition is Condition.OK else check.measured
 
 
-def _second_poll(session: Session) -> Observation | None:
-    """Return a second poll of all nodes, None if there was no time for it."""
+def _second_poll(session: Session, before: Observation) -> Observation | None:
+    """Return a second poll of all nodes, None if there was no time for it. A node that still hangs is not awaited again."""
     if session.deadline.left_s > _SECOND_POLL_NEEDS_S:
         Deadline(_POLL_AGAIN_S).again(every_s=_POLL_AGAIN_S)
-        observed = session.client.observe()
+        silent = {node for node in before.membership.members if before.status(node) is None}
+        observed = session.client.observe() if before.is_etcd else session.engine.observe(brief_for=silent)
         if not any(node.is_unknown for node in observed.nodes):
             return observed
     session.output.warn(

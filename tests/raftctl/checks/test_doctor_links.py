@@ -9,7 +9,7 @@ import pytest
 
 from raftctl.commands.observe import doctor as command
 from tests.messages import mentions
-from tests.raftctl.fake_cluster import REFUSED, log_id, problem
+from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, problem
 
 ALL_LINKS = list(itertools.permutations((1, 2, 3), 2))
 
@@ -84,6 +84,17 @@ def test_without_a_leader_no_tolerance_is_claimed(cluster, raftctl, line, down):
 def test_the_json_still_counts_the_voters_to_spare(cluster, raftctl):
     cluster.lead(None)
     assert raftctl("status -o json", code=None).data["failure_tolerance"] == 1
+
+
+def test_the_probes_of_links_skip_a_node_that_is_down_unless_they_cannot(cluster, raftctl):
+    probes = []
+    cluster.hooks.append(
+        lambda request: request.url.path == "/v1/cluster" and probes.append((node_of(request), request.url.query))
+    )
+    cluster.down[3] = REFUSED
+    cluster.answers("/v1/cluster", problem(400, "unknown_parameter"), method="GET", node=2)
+    findings(raftctl, 10)
+    assert probes == [(1, b"skip=3"), (2, b"skip=3"), (2, b"")]
 
 
 def test_dns_is_suspected_if_a_name_is_silent(cluster, raftctl):
