@@ -35,8 +35,8 @@ def start_up(options: Options) -> Iterator[Row]:
         raise BenchError("patronictl is missing (sh benchmarks/install.sh installs it)")
     trees = _trees(options)
     with Ours(tree=trees["ours"]) as system:
-        peers = {line: _program(line, importing(ROOT)) for line in (PATRONICTL, PIP)}
-        peers[MINIMAL] = _program(f"python -m benchmarks.minimal_program {system.urls[0]}/v1/status", importing(ROOT))
+        peers = {line: program(line, importing(ROOT)) for line in (PATRONICTL, PIP)}
+        peers[MINIMAL] = program(f"python -m benchmarks.minimal_program {system.urls[0]}/v1/status", importing(ROOT))
         for name, words, variables, goals in (
             ("status -o json", "status -o json", {}, {PATRONICTL: 0.85, MINIMAL: 1.3}),
             ("status into a pipe", "status", {}, {MINIMAL: 1.3}),
@@ -46,7 +46,7 @@ def start_up(options: Options) -> Iterator[Row]:
             ("at the Tab key", "", TAB_KEY, {PIP: 1.4}),
         ):
             runs = {
-                who: _program(f"raftctl {words}", _environment(system, tree) | variables, on_terminal=name == ON_TERMINAL)
+                who: program(f"raftctl {words}", context_of(system, tree) | variables, on_terminal=name == ON_TERMINAL)
                 for who, tree in trees.items()
             }
             runs |= {peer: peers[peer] for peer in goals}
@@ -70,9 +70,9 @@ def over_tls(options: Options) -> Iterator[Row]:
         wait_for_all(system)
         follower = (leader + 1) % len(system.urls) + 1
         for tree in trees.values():
-            _program("raftctl status", _environment(system, tree))()  # writes the bytecode
+            program("raftctl status", context_of(system, tree))()  # writes the bytecode
         for name, line in (("kv list", "kv list"), ("rejoin-node", f"rejoin-node {follower} --yes --confirm {CLUSTER}")):
-            runs = {who: _program(f"raftctl {line}", _environment(system, tree)) for who, tree in trees.items()}
+            runs = {who: program(f"raftctl {line}", context_of(system, tree)) for who, tree in trees.items()}
             yield _timed(
                 Row(f"raftctl {name}, {KEYS:,} keys, TLS: start to end", "ms", {}, below=True), runs, options.rounds
             )
@@ -83,8 +83,8 @@ def usage(options: Options) -> Iterator[Row]:
     tree = installed_build()
     with Ours(CALM, tree=tree, nodes=1) as system:
         fill(system.urls[system.leader()], 0, options.usage_keys)
-        environment = _environment(system, tree)
-        runs = {"ours": _program("raftctl kv usage", environment), LISTING: _program(f"raftctl {LISTING}", environment)}
+        environment = context_of(system, tree)
+        runs = {"ours": program("raftctl kv usage", environment), LISTING: program(f"raftctl {LISTING}", environment)}
         runs["ours"]()  # writes the bytecode, and fills the page cache
         row = Row(f"raftctl kv usage, {options.usage_keys:,} keys: start to end", "ms", {LISTING: 1.0}, below=True)
         yield _timed(row, runs, options.rounds)
@@ -94,7 +94,7 @@ def _trees(options: Options) -> dict[str, Path]:
     return {"ours": installed_build()} | ({options.beside: tree_of(options.beside)} if options.beside else {})
 
 
-def _environment(system: Ours, tree) -> dict[str, str]:
+def context_of(system: Ours, tree) -> dict[str, str]:
     """Return the environment in which the raftctl of `tree` finds the cluster through a context."""
     config = system.directory / "raftctl.toml"
     cacert = 'cacert = "certs/ca.crt"\n' if system.context else ""
@@ -102,15 +102,15 @@ def _environment(system: Ours, tree) -> dict[str, str]:
     return importing(tree) | {"RAFTCTL_CONFIG": str(config), "RAFTCTL_STATE": str(system.directory / "raftctl")}
 
 
-def _program(line: str, environment: Mapping[str, str], *, on_terminal: bool = False) -> Run:
+def program(line: str, environment: Mapping[str, str], *, on_terminal: bool = False) -> Run:
     """Return a run of a program. Nobody reads the terminal, so the output there must be short."""
-    program, *words = line.split()
+    executable, *words = line.split()
     variables = {name: value for name, value in environment.items() if name != "PYTHONDONTWRITEBYTECODE"}
 
     def run() -> None:
         ends = os.openpty() if on_terminal else ()
         output = ends[1] if ends else subprocess.PIPE
-        done = subprocess.run([BIN / program, *words], stdout=output, stderr=subprocess.PIPE, check=False, env=variables)
+        done = subprocess.run([BIN / executable, *words], stdout=output, stderr=subprocess.PIPE, check=False, env=variables)
         for end in ends:
             os.close(end)
         if done.returncode != 0:
@@ -123,15 +123,16 @@ def _timed(row: Row, runs: Mapping[str, Run], rounds: int) -> Row:
     """Add the elapsed time of each run to the row, and note their processor time."""
     used_ms: dict[str, list[float]] = {who: [] for who in runs}
     for who in turns(list(runs), rounds):
-        begun, used_s = time.perf_counter(), _children_s()
+        begun, used_s = time.perf_counter(), children_s()
         runs[who]()
         row.add(who, 1000 * (time.perf_counter() - begun))
-        used_ms[who].append(1000 * (_children_s() - used_s))
+        used_ms[who].append(1000 * (children_s() - used_s))
     row.notes.append("processor time: " + ", ".join(f"{who} {statistics.median(ms):.0f} ms" for who, ms in used_ms.items()))
     return row
 
 
-def _children_s() -> float:
+def children_s() -> float:
+    """Return the CPU time of all programs that have ended so far."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
 

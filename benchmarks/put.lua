@@ -2,8 +2,10 @@
 --   API=etcd   POST /v3/kv/put and /v3/kv/range, JSON with base64 (etcd's gateway)
 --   API=ours   PUT and GET /v1/kv/{key}, the value as the body
 -- VALUE bytes a value; BATCH > 1: so many puts in one atomic request (etcd's Txn, our POST /v1/kv). Prints one line of JSON.
+-- ACTION=list reads all keys with PREFIX, which must end with a slash.
 -- AUTHORIZATION is the value of that header. The rate leaves out the first WARM_UP_S seconds. Only for our API:
 --   FORWARDED_CLIENTS=N  X-Forwarded-For names one of N addresses, at most 254
+--   TRACED=1             the headers of a proxy that traces requests, with other ids for each key
 --   ACTION=safe-put      each put has a new Idempotency-Key, which begins with RUN
 --   ACTION=safe-create   each such put also creates a new key, with If-None-Match
 
@@ -14,6 +16,8 @@ local keys = tonumber(os.getenv("KEYS") or "10000")
 local batch = tonumber(os.getenv("BATCH") or "1")
 local authorization = os.getenv("AUTHORIZATION") ~= "" and os.getenv("AUTHORIZATION") or nil
 local forwarded_clients = tonumber(os.getenv("FORWARDED_CLIENTS") or "0")
+local is_traced = os.getenv("TRACED") == "1"
+local prefix = os.getenv("PREFIX")
 local warm_up_s = tonumber(os.getenv("WARM_UP_S") or "0")
 local run = os.getenv("RUN") or tostring(os.time())
 local alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
@@ -42,7 +46,14 @@ local function name(number)
   return "key" .. string.format("%08d", number):reverse()
 end
 
+local function list()
+  if api ~= "etcd" then return wrk.format("GET", "/v1/kv?prefix=" .. prefix, bodiless) end
+  local after_last = prefix:sub(1, -2) .. "0"  -- the character after the slash
+  return wrk.format("POST", "/v3/kv/range", json, '{"key":"' .. base64(prefix) .. '","range_end":"' .. base64(after_last) .. '"}')
+end
+
 local function one(number)
+  if action == "list" then return list() end
   local key = name(number)
   if api == "etcd" then
     if action == "get" then return wrk.format("POST", "/v3/kv/range", json, '{"key":"' .. base64(key) .. '"}') end
@@ -50,6 +61,11 @@ local function one(number)
   end
   local headers = action == "get" and bodiless or octets
   if forwarded_clients > 0 then headers["X-Forwarded-For"] = "127.0.1." .. (1 + number % forwarded_clients) end
+  if is_traced then
+    headers["X-Forwarded-Proto"] = "http"
+    headers["X-Request-Id"] = string.format("%036x", number)
+    headers["traceparent"] = string.format("00-%032x-%016x-01", number + 1, number + 1)
+  end
   if action == "get" then return wrk.format("GET", "/v1/kv/" .. key, headers) end
   return wrk.format("PUT", "/v1/kv/" .. key, headers, value)
 end

@@ -57,6 +57,9 @@ class Options:
     sizes: Sequence[str] = ("keys", "bytes")
     systems: Sequence[str] = ("ours", "etcd")
     """What the groups `operations` and `rejoin` measure."""
+    is_quick: bool = False
+    """Whether the run only shows that it works, so that `everyday` does not raise the number of rounds."""
+    listed_keys: int = 100_000
     usage_keys: int = 1_000_000
     expiring_keys: int = 100_000
     remembered_keys: int = 65_536

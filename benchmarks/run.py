@@ -40,6 +40,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 from command_line import COMMAND_GROUPS
 from connect_rows import CONNECT_GROUPS
 from coordination_rows import COORDINATION_GROUPS
+from everyday import everyday
 from frozen_disk import frozen_disk
 from operations import OPERATION_GROUPS, size_of
 from rejoin_rows import rejoin, rejoin_with_tls
@@ -61,6 +62,7 @@ GROUPS = (
     | CONNECT_GROUPS
     | {"results": results}
     | COMMAND_GROUPS
+    | {"everyday": everyday}
     | OPERATION_GROUPS
     | {"rejoin": rejoin, "rejoin-tls": rejoin_with_tls, "rejoin-slow": rejoin_on_slow_disks}
 )
@@ -72,6 +74,7 @@ QUICK_TLS_S = 4.0
 QUICK_SIZES = ("2000x100",)
 QUICK_EXPIRING_KEYS = 2000
 QUICK_USAGE_KEYS = 2000
+QUICK_LISTED_KEYS = 2000
 QUICK_CROWDS = ((50, 64),)
 BUSY_PROCESSORS = 0.5
 """If other programs use more processors than this, the machine is busy."""
@@ -90,7 +93,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("groups", nargs="*", metavar="GROUP", help="what to measure; default: everything")
     parser.add_argument(
-        "--rounds", type=at_least_one, default=3, help="rounds of each row (default 3; command-line: 15 at least)"
+        "--rounds",
+        type=at_least_one,
+        default=3,
+        help="rounds of each row (default 3; command-line: 15 at least; everyday: 5)",
     )
     parser.add_argument("--seconds", type=float, default=3.0, help="of each closed loop (default 3)")
     parser.add_argument("--repetitions", type=at_least_one, default=11, help="of each fail-over and transfer (default 11)")
@@ -159,6 +165,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             options.tls,
             options.beside,
             expiring_keys=QUICK_EXPIRING_KEYS,
+            is_quick=True,
+            listed_keys=QUICK_LISTED_KEYS,
             usage_keys=QUICK_USAGE_KEYS,
             remembered_keys=0,
             crowds=QUICK_CROWDS,

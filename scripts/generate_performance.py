@@ -26,6 +26,7 @@ from scripts.published_results import (
     COORDINATION,
     EQUAL_WITHIN,
     ETCD_VERSION,
+    EVERYDAY,
     KEYS,
     OUTAGE,
     SECURED,
@@ -118,6 +119,7 @@ def _sections(rows: Rows) -> dict[str, Rows]:
         "operations": _matching(sized, f"(?!{_REJOIN}|{_TERMS})"),
         "rejoin": dict(sorted(below(sized, _REJOIN).items())),
         "command-line": _matching(rows, "raftctl "),
+        "everyday": below(rows, EVERYDAY),
         "library": _matching(rows, "library writes|longest stall"),
     }
 
@@ -165,6 +167,7 @@ def _blocks_for_users(rows: Rows, sections: dict[str, Rows]) -> dict[str, str]:
         "operations": _operations(rows) + _note(_etcd_versions(sections["operations"]), _elections(rows)),
         "rejoin": _beside_etcd(sections["rejoin"], _sha_instructions(rows)),
         "command-line": _with_peers(sections["command-line"], "patronictl|pip|kv list"),
+        "everyday": _everyday(sections["everyday"]),
         "library": _with_peers(sections["library"], "PySyncObj") + _note(_elections_in_snapshots(rows[_STALL])),
         "compiled": _gain_of_compiling(below(rows, _PUTS)),
     }
@@ -279,6 +282,26 @@ def _with_peers(rows: Rows, pattern: str) -> str:
         ratios = "; ".join(f"{row.ratio(peer)} ({peer})" for peer in row.data["ratios"] if re.match(pattern, peer))
         lines.append((title, row.cells()[0], ratios, row.rounds))
     return table(("measurement", "ours", "÷ peer", "rounds"), lines)
+
+
+def _everyday(rows: Rows) -> str:
+    if not rows:
+        return "These rows have not been published yet."
+    lines = []
+    for title, row in rows.items():
+        peer = row.best_peer or next(iter(row.data["goals"]))
+        ours, theirs, ratio = row.cells(peer)
+        lines.append(
+            (
+                title.replace("CPU time of the nodes for", "the nodes, for").removeprefix("CPU time of "),
+                ours,
+                peer,
+                theirs,
+                ratio,
+                row.rounds,
+            )
+        )
+    return table(("CPU time of", "ours", "peer", "the peer's", "÷ peer", "rounds"), lines)
 
 
 def _gain_of_compiling(rows: Rows) -> str:

@@ -283,6 +283,7 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "command-line",
         "command-line-tls",
         "kv-usage",
+        "everyday",
         "operations",
         "rejoin",
         "rejoin-tls",
