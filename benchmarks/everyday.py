@@ -146,6 +146,8 @@ def _cost_us(system: System, seconds: int, others_share: float = 0.0, **load: ob
     used_s = sum(system.cpu_s()) - used_s - others_share * (time.monotonic() - begun)
     if seen.bad or not seen.per_s:
         raise BenchError(f"{system.name} has answered {seen.per_s:g} requests a second, of which {seen.bad} have failed")
+    if used_s <= 0:
+        raise BenchError(f"the writer's cost at {system.name} varies too much to be subtracted; is the machine busy?")
     return 1e6 * used_s / (seen.per_s * seconds)
 
 

@@ -291,16 +291,7 @@ def _everyday(rows: Rows) -> str:
     for title, row in rows.items():
         peer = row.best_peer or next(iter(row.data["goals"]))
         ours, theirs, ratio = row.cells(peer)
-        lines.append(
-            (
-                title.replace("CPU time of the nodes for", "the nodes, for").removeprefix("CPU time of "),
-                ours,
-                peer,
-                theirs,
-                ratio,
-                row.rounds,
-            )
-        )
+        lines.append((title.removeprefix("CPU time of "), ours, peer, theirs, ratio, row.rounds))
     return table(("CPU time of", "ours", "peer", "the peer's", "÷ peer", "rounds"), lines)
 
 
