@@ -212,7 +212,7 @@ class Discovery:
 
     def _may_leave(self, awaited: Sequence[str], outcomes: Mapping[str, _Outcome], brief_for: Container[int]) -> bool:
         """Return whether only homes of members in `brief_for` are awaited. A leader is not left, as round 5 would ask it again."""
-        answers = self._answers_of_expected_cluster(outcomes) if brief_for else []
+        answers = self._answers_of_expected_cluster(outcomes)
         leaders = {one.status.leader for one in answers}
         homes = {home for home, node in _ids_by_home(_members(answers)).items() if node in brief_for and node not in leaders}
         return bool(awaited) and homes.issuperset(awaited)

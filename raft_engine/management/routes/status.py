@@ -14,6 +14,7 @@ from raft_engine.management.protocol.problems import ProblemError, malformed
 from raft_engine.management.protocol.request_response import EVENT_STREAM, Reply, json_reply, parse_count, parse_text
 from raft_engine.management.routes.cluster_status import poll_members
 from raft_engine.management.routes.prometheus import exposition
+from raft_engine.types.ids import NodeId
 from raft_engine.types.outcomes import RefusalCode
 
 HISTORY_LINES_MAX: Final = 10_000
@@ -121,7 +122,7 @@ def _known_etag(call: Call) -> str | None:
 )
 async def cluster(call: Call) -> Reply:
     listed = call.query.get("skip", b"")
-    skipped = {parse_count(one, "skip", 1, 2**64 - 1) for one in listed.split(b",")} if listed else set()
+    skipped = {NodeId(parse_count(one, "skip", 1, 2**64 - 1)) for one in listed.split(b",")} if listed else set()
     return json_reply(await poll_members(call.context.node, skipped))
 
 
