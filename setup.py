@@ -60,7 +60,9 @@ SELDOM = {
 NOT_COMPILED = STRUCTS | SELDOM
 COMPILED = (
     "raft_engine/core/[!_]*.py",
+    "raft_engine/kv/blocks.py",
     "raft_engine/kv/plain_puts.py",
+    "raft_engine/kv/sqlite/row_checks.py",
     "raft_engine/management/http/fast_*.py",
     "raft_engine/management/routes/kv_operations.py",
     "raft_engine/management/write_routing.py",

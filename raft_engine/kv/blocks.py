@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -45,9 +45,9 @@ def framed(content: object) -> bytes:
     return LENGTH.pack(len(body)) + body
 
 
-def pack_blocks(rows: Iterable[Row]) -> Iterator[Block]:
-    """Yield `rows` in blocks."""
-    packed: list[Row] = []
+def pack_blocks(rows: Iterable[Any]) -> Iterator[Block]:
+    """Yield `rows` in blocks. Each is a `Row`, but compiled code would copy a tuple that is declared so."""
+    packed: list[Any] = []
     size = 0
     for row in rows:
         packed.append(row)

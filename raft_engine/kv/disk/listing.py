@@ -21,7 +21,7 @@ from raft_engine.kv.blocks import PAGE_BYTES, Row
 from raft_engine.kv.disk.waiting_changes import BEYOND_KEYS, Changes, WaitingChanges
 from raft_engine.kv.expiring_rows import ExpiryPage, KeyRange, page_with_expiry
 from raft_engine.kv.sqlite.database import Database, LookedUp
-from raft_engine.kv.sqlite.tables import ROWS_PER_STATEMENT, read_meta, read_rows, rows_of, size_of
+from raft_engine.kv.sqlite.tables import ROWS_PER_STATEMENT, open_rows, read_meta, rows_of, size_of
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
@@ -64,17 +64,15 @@ class Span(msgspec.Struct, frozen=True, dict=True):
         """Return the first rows, and the key after which to continue. That key is None if there are
         no more rows.
         """
-        rows = read_rows(self.connection, self.path, self.start, self.end)
-        if self.changes:
-            rows = merged(rows, self.changes)
         page: list[Row] = []
         size = 0
-        for row in rows:
-            if len(page) == limit or size >= PAGE_BYTES:
-                last_key = page[-1][0]
-                return page, last_key
-            page.append(row)
-            size += len(row[0]) + len(row[1])  # the key and the value
+        with open_rows(self.connection, self.path, self.start, self.end) as stored:
+            for row in merged(stored, self.changes) if self.changes else stored:
+                if len(page) == limit or size >= PAGE_BYTES:
+                    last_key = page[-1][0]
+                    return page, last_key
+                page.append(row)
+                size += len(row[0]) + len(row[1])  # the key and the value
         return page, None
 
     def rows_with_expiry(self, limit: int, *, only_expiring: bool) -> ExpiryPage:

@@ -50,6 +50,7 @@ from raft_engine.kv.sqlite.connections import (
     require_checksums,
 )
 from raft_engine.kv.sqlite.read_ahead import BackwardReadAhead
+from raft_engine.kv.sqlite.row_checks import quoted
 from raft_engine.kv.sqlite.tables import (
     ROWS_PER_STATEMENT,
     UNCHECKED_FORMAT,
@@ -61,7 +62,6 @@ from raft_engine.kv.sqlite.tables import (
     checked_remembered,
     create_tables,
     new_format,
-    quoted,
     read_blocks,
     read_meta,
     require_cluster,

@@ -30,6 +30,7 @@ A store with the long window (`key_window.py`) has the same tables, but stores 3
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -49,6 +50,7 @@ from raft_engine.kv.sqlite.connections import (
     raise_translated,
     require_checksums,
 )
+from raft_engine.kv.sqlite.row_checks import altered_item, checked_rows, quoted
 from raft_engine.kv.views import Item, Remembered
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -124,12 +126,16 @@ def read_blocks(connection: apsw.Connection, path: Path) -> Iterator[Block]:
         StorageFailed: The disk failed.
     """
     try:
-        yield from pack_blocks(read_rows(connection, path))
+        with open_rows(connection, path) as rows:
+            yield from pack_blocks(rows)
     except ERRORS as error:
         raise_translated(error, "reading the state machine", path)
 
 
-def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Row]:
+@contextmanager
+def open_rows(
+    connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None
+) -> Iterator[Iterator[Row]]:
     """Yield the verified keys from `start` up to, but not including, `end`, in order.
 
     Raises:
@@ -138,22 +144,8 @@ def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: 
     """
     cursor = connection.cursor()
     try:
-        rows: Iterator[Any] = (
-            cursor.execute(_ROWS_FROM, (start,)) if end is None else cursor.execute(_ROWS_BETWEEN, (start, end))
-        )
-        previous_key: bytes | None = None
-        for key, value, revision, crc in rows:
-            try:
-                is_intact = crc == crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`, inlined for speed
-            except TypeError:
-                is_intact = False
-            if not is_intact:
-                checked_item(key, value, revision, crc, path)  # raises the error that names the key
-            is_in_order = key >= start if previous_key is None else key > previous_key
-            if not is_in_order:
-                raise damaged_database("the keys of the database are not in order", path)
-            previous_key = key
-            yield key, value, revision
+        stored = cursor.execute(_ROWS_FROM, (start,)) if end is None else cursor.execute(_ROWS_BETWEEN, (start, end))
+        yield checked_rows(stored, start, path)
     finally:
         cursor.close(force=True)  # a traceback would keep the cursor, and so the transaction, open
 
@@ -346,7 +338,7 @@ def checked_item(key: bytes, value: bytes, revision: int, crc: int, path: Path) 
             return value, revision
     except TypeError:
         pass  # a field has another type than was written
-    raise damaged_database(f"the item under key {quoted(key)} is altered", path)
+    raise altered_item(key, path)
 
 
 def _remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
@@ -369,8 +361,3 @@ def checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) ->
     except (TypeError, msgspec.MsgspecError):
         pass
     raise damaged_database(f"idempotency key {quoted(key)} is altered", path)
-
-
-def quoted(key: object) -> str:
-    """Return a key in quotes, with unprintable bytes escaped."""
-    return repr(key).removeprefix("b")
