@@ -56,7 +56,7 @@ class RebuildSource:
         self._is_spared = False
 
     def prepare_next_mark(self, *, is_spared: bool = False) -> None:
-        """Note that the next mark begins a rebuild. A *spared* node will be wiped, and does not read its state there."""
+        """Note that the next mark begins a rebuild. With `is_spared`, this node does not read its state there."""
         self._is_spared = is_spared
         self._prepared_until = time.monotonic() + PREPARED_S
 
