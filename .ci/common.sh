@@ -44,6 +44,11 @@ from_debian() {
     [ "$(id -u)" = 0 ] || fail "run this script as root, or first: sudo apt-get install ${missing[*]}"
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+    # Debian starts the nginx that it installs, on port 80. The tests start their own, and one that was there before stays.
+    if [[ " ${missing[*]} " = *" nginx-light "* ]]; then
+        update-rc.d nginx disable
+        service nginx stop
+    fi
     [ -z "$(missing_packages "$@")" ] || fail "these packages are still missing: $(missing_packages "$@")"
 }
 
