@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from selenium.common.exceptions import StaleElementReferenceException
+from selenium.common.exceptions import StaleElementReferenceException, TimeoutException
 from selenium.webdriver import Chrome, ChromeOptions
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.support.ui import WebDriverWait
@@ -47,11 +47,39 @@ class Browser:
             text = self.text
             return text if holds(text) else None
 
-        waiting = WebDriverWait(self.driver, WAIT_S, 0.1, ignored_exceptions=[StaleElementReferenceException])
-        return waiting.until(look, f"never showed {what}; in the end:\n{self.text}")
+        waiting = WebDriverWait(self.driver, WAIT_S, 0.25, ignored_exceptions=[StaleElementReferenceException])
+        try:
+            return waiting.until(look)
+        except TimeoutException:
+            pytest.fail(f"never showed {what}; in the end:\n{self.text}\n{self.errors()[:1]}")
 
     def shows(self, *texts: str) -> str:
         return self.wait(lambda text: all(each in text for each in texts), " and ".join(texts))
+
+    def text_of(self, element_id: str) -> str:
+        return self.driver.find_element("id", element_id).text
+
+    def links(self, element_id: str) -> list[str]:
+        """Return the targets of the visible links in an element."""
+        links = self.driver.find_elements("css selector", f"#{element_id} a")
+        return [link.get_attribute("href") for link in links if link.is_displayed()]
+
+    def enter_token(self, token: str) -> None:
+        self.driver.find_element("id", "token").send_keys(token + "\n")
+
+    @contextmanager
+    def behind_another_tab(self) -> Iterator[Callable[[], str]]:
+        """Hide the open page. Yield a function that reads its title from the list of tabs, which does not wake it."""
+        tab = self.driver.current_window_handle
+        self.driver.execute_script("window.seen = []; document.onvisibilitychange = () => seen.push(document.hidden)")
+        self.driver.switch_to.new_window("tab")
+        self.driver.execute_cdp_cmd("Page.bringToFront", {})
+        try:
+            yield lambda: self.driver.execute_cdp_cmd("Target.getTargetInfo", {"targetId": tab})["targetInfo"]["title"]
+        finally:
+            self.driver.close()
+            self.driver.switch_to.window(tab)
+        assert self.driver.execute_script("return seen") in ([True], [True, False]), "the tab was hidden all the time"
 
     def resize(self, width: int, height: int) -> None:
         """Take the size of a telephone, which a window of Chromium cannot have."""
@@ -75,6 +103,10 @@ def chromium(profile: Path) -> Iterator[Browser]:
     # started as root, Chromium runs without its sandbox only
     for argument in (*QUIET, f"--user-data-dir={profile}", *(("--no-sandbox",) if os.geteuid() == 0 else ())):
         options.add_argument(argument)
+    # chromedriver would keep a hidden tab as awake as a visible one
+    options.add_experimental_option(
+        "excludeSwitches", ["disable-background-timer-throttling", "disable-backgrounding-occluded-windows"]
+    )
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     running = Chrome(options=options, service=Service(driver))
     try:

@@ -18,13 +18,15 @@ from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.request_response import Reply
 
 _FILES: Final = Path(__file__).parent / "page_files"
+_SCRIPTS: Final = ("words.js", "elements.js", "health.js", "own_node.js", "members.js", "events.js", "view.js", "page.js")
+"""The parts of the script. They are joined in this order, and share one scope."""
 
 
 @cache
 def page() -> Reply:
     """Return the page, with a policy that lets the browser run this script only."""
     style = (_FILES / "page.css").read_text("utf-8")
-    script = (_FILES / "page.js").read_text("utf-8")
+    script = "\n".join(['"use strict";', *((_FILES / name).read_text("utf-8") for name in _SCRIPTS)])
     html = (_FILES / "page.html").read_text("utf-8").replace("{{style}}", style).replace("{{script}}", script)
     policy = (
         f"default-src 'none'; style-src '{_hash(style)}'; script-src '{_hash(script)}'; connect-src 'self'; img-src data:; "

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
@@ -21,7 +21,7 @@ from raft_engine.common.run_record import LOCK_KEY, Holder, decode_holder
 from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import Damaged, RaftError, Refused
 from raft_engine.kv.commands import Command, decode_command
-from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.store import KeyValueStore, Row
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 T = TypeVar("T")
@@ -32,7 +32,8 @@ COUNTING_S: Final = 0.5
 
 class Counts(NamedTuple):
     """What a status reports about the store and its disk. `lock` is the cluster lock of the runbooks,
-    and `backed_up_at` is the time of the last recorded backup, in seconds since 1970.
+    and `backed_up_at` is the time of the last recorded backup, in seconds since 1970. `records` are raftctl's
+    records of commands.
     """
 
     keys: int
@@ -42,6 +43,7 @@ class Counts(NamedTuple):
     free_bytes: int = 0
     backed_up_at: float | None = None
     log_bytes: int | None = None
+    records: Sequence[Row] = ()
 
 
 async def read_off_loop(store: KeyValueStore, read: Callable[[], T]) -> T:
@@ -92,16 +94,17 @@ class CountsReader:
 
 def _count(store: KeyValueStore, cluster_id: str, free_bytes: int) -> Counts:
     backed_up_at = _last_backup(store, cluster_id)
-    return Counts(_listed_keys(store), store.data_bytes, _lock(store), store.file_bytes, free_bytes, backed_up_at)
+    records, record_count = _records(store)
+    listed_keys = max(0, store.key_count - record_count)
+    return Counts(listed_keys, store.data_bytes, _lock(store), store.file_bytes, free_bytes, backed_up_at, records=records)
 
 
-def _listed_keys(store: KeyValueStore) -> int:
-    """Return the number of keys that a list of all keys has."""
+def _records(store: KeyValueStore) -> tuple[list[Row], int]:
+    """Return a page of the records of commands, which holds all that raftctl keeps, and the number of all records."""
     try:
-        records = store.count_with_prefix(HISTORY_PREFIX)
+        return store.scan(HISTORY_PREFIX, b"", 256)[0], store.count_with_prefix(HISTORY_PREFIX)
     except RaftError:
-        records = 0  # the status itself reports the problem
-    return max(0, store.key_count - records)
+        return [], 0  # the status itself reports the problem
 
 
 def _lock(store: KeyValueStore) -> Holder | None:

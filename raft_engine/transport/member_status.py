@@ -22,6 +22,10 @@ that entry.
 """
 
 
+class StatusRefusedError(TransportError):
+    """A process has answered at the member's address, but not with a status."""
+
+
 async def member_status(
     address: str, hello: StatusHello, timeout_s: float, tls: NodeTls | None = None, node_id: NodeId | None = None
 ) -> bytes:
@@ -35,4 +39,4 @@ async def member_status(
     if isinstance(reply, StatusReply):
         return bytes(reply.status)
     reason = reply.reason if isinstance(reply, Refused) else "an unexpected handshake message"
-    raise TransportError(f"{address} refused: {reason}")
+    raise StatusRefusedError(f"{address} refused: {reason}")

@@ -14,7 +14,7 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -33,6 +33,8 @@ class PeerLinks:
 
     def __init__(self, raft_ports: dict[int, int], delay_s: float = 0.0) -> None:
         self._delay_s = delay_s
+        self.kinds = {"peer"}
+        """The kinds of greeting whose connections can be cut. A test may add `status`."""
         self.ports = dict(zip(raft_ports, free_ports(len(raft_ports)), strict=True))
         self._is_felt = False
         self._raft_ports = raft_ports
@@ -100,7 +102,7 @@ class PeerLinks:
     def _greeting(self, dialer: socket.socket) -> tuple[bytes, int]:
         """Return what was read to learn which node dials, and that node."""
         greeting = read_frame(dialer)
-        return greeting, sender_of(greeting)
+        return greeting, sender_of(greeting, self.kinds)
 
     @contextmanager
     def _known(self, way: Way, *sides: socket.socket) -> Iterator[None]:
@@ -205,10 +207,10 @@ def read_frame(source: socket.socket) -> bytes:
     return data
 
 
-def sender_of(greeting: bytes) -> int:
+def sender_of(greeting: bytes, kinds: Container[str] = ("peer",)) -> int:
     """Return the node that greets: JSON behind a length and a magic word."""
     fields = json.loads(greeting[8:])
-    return fields["node_id"] if fields["type"] == "peer" else NO_NODE
+    return fields["node_id"] if fields["type"] in kinds else NO_NODE
 
 
 class Linked:

@@ -291,6 +291,7 @@ class FakeNode:
 
     def __init__(self) -> None:
         self.member = self
+        self.identity = SimpleNamespace(membership=MEMBERSHIP.membership)
         self.forming = self
         self.retries = self
         self.pauses = Pauses()

@@ -100,6 +100,15 @@ async def test_members_that_do_not_answer_have_an_error_and_lower_the_tolerance(
     assert body["view"]["node_id"] == body["asked"] == body["members"]["1"]["status"]["node_id"] == 1
 
 
+async def test_the_last_runs_are_listed_without_their_people_and_reasons(client):
+    record = {"operator": "ann", "reason": "private", "command": "rejoin-node 3", "began_at": "t", "outcome": "done"}
+    values = [*(record | {"run": f"r{number}"} for number in range(6)), record, record | {"run": "r" * 500}, "other text"]
+    for number, value in enumerate(values):
+        (await client.put(f"/v1/kv/raftctl/history/{9 - number}", json=value)).raise_for_status()
+    runs = (await client.get("/v1/cluster")).json()["runs"]
+    assert runs == [{"run": f"r{number}", "began_at": "t", "ended_at": "", "outcome": "done"} for number in range(1, 6)]
+
+
 def members(*numbers: int) -> list[FakeNode]:
     """Return nodes that ask each other."""
     nodes = {}

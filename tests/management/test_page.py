@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import json
 import re
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import msgspec
 import pytest
@@ -18,110 +15,29 @@ from raftctl.checks.health import health_of
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from tests.browser import chromium
+from tests.management.page_stub import Stub, cluster
+from tests.polling import wait_until
 
 TAG = "<img src=x onerror=alert(1)>"
 TOKEN = "let-me-see"
-
-
-def status(node_id: int, leader: int | None, **changes):
-    return {
-        "node_id": node_id,
-        "state": "leader" if node_id == leader else "follower",
-        "term": 7,
-        "leader": leader,
-        "version": "1.2.3",
-        "bootstrap_state": "started",
-        "committed": {"term": 7, "node_id": 1, "index": 5000},
-        "applied": {"term": 7, "node_id": 1, "index": 5000},
-        "snapshot": None,
-        "building_snapshot": False,
-        "recovering": None,
-        "fatal": None,
-        "fatal_code": None,
-        "free_bytes": 3 * 2**30,
-        "alarms": [],
-        "last_quorum_acked_ms_ago": 5.0 if node_id == leader else None,
-    } | changes
-
-
-def cluster(count: int = 3, leader: int | None = 1, name: str = "orders", errors: tuple[int, ...] = (), **changes):
-    """Return what `GET /v1/cluster` would say. `changes`: of the status of a node, as `n2={…}`."""
-    ids = range(1, count + 1)
-    members = {
-        str(node_id): {
-            "raft": f"127.0.0.1:{node_id}",
-            "management": f"http://127.0.0.1:{node_id}",
-            "voter": True,
-            "status": None if node_id in errors else status(node_id, leader, **changes.get(f"n{node_id}", {})),
-            "error": {"code": "unreachable", "detail": "connection refused"} if node_id in errors else None,
-        }
-        for node_id in ids
-    }
-    if leader is not None:
-        rows = {
-            str(n): {"state": "replicate", "lag": 0, "matching": {"term": 7, "node_id": 1, "index": 5000}}
-            for n in ids
-            if n != leader
-        }
-        rows |= {str(n): {"state": "unreachable", "lag": 5000, "matching": None} for n in errors}
-        members[str(leader)]["status"]["replication"] = rows
-    needed, up = count // 2 + 1, count - len(errors)
-    return {
-        "cluster": name,
-        "asked": 1,
-        "members": members,
-        "voters": count,
-        "quorum": needed,
-        "reachable": up,
-        "failure_tolerance": max(0, up - needed),
-        "has_quorum": up >= needed,
-        "limits": msgspec.to_builtins(LIMITS),
-    }
-
-
-class Stub:
-    """A server with the page, and a cluster that the test decides on."""
-
-    def __init__(self) -> None:
-        self.cluster = cluster()
-        self.token: str | None = None
-        stub = self
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                if self.path == "/":
-                    reply = page()
-                    self.answer(200, reply.body, reply.content_type.decode(), reply.headers)
-                elif stub.token and self.headers["Authorization"] != f"Bearer {stub.token}":
-                    self.answer(401, json.dumps({"detail": "no such token"}).encode(), "application/problem+json")
-                elif self.path == "/v1/cluster":
-                    self.answer(200, json.dumps(stub.cluster).encode())
-                else:
-                    self.answer(404, b"{}")
-
-            def answer(self, code: int, body: bytes, kind: str = "application/json", headers=()) -> None:
-                self.send_response(code)
-                for name, value in ((b"content-type", kind.encode()), *headers):
-                    self.send_header(name.decode(), value.decode())
-                self.end_headers()
-                self.wfile.write(body)
-
-            def log_message(self, *_: object) -> None:
-                pass
-
-        self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server.server_port}/"
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
-
-    def end(self) -> None:
-        self.server.shutdown()
-        self.server.server_close()
+BEGAN = "2020-02-03T04:05:06.000Z"
 
 
 @pytest.fixture(scope="module")
-def browser(tmp_path_factory):
+def program(tmp_path_factory):
     with chromium(tmp_path_factory.mktemp("chromium") / "profile") as running:
         yield running
+
+
+@pytest.fixture
+def browser(program):
+    """The browser, from which no test inherits a size, a colour scheme or a page that polls."""
+    yield program
+    errors = program.errors()
+    program.open("about:blank")
+    program.driver.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+    program.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
+    assert errors == []
 
 
 needs_browser = pytest.mark.full
@@ -166,9 +82,8 @@ def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
     assert "Node 2: low_space" in text
     assert "2 MiB are free" in text
     assert "free some space" in text
-    stub.cluster = cluster(leader=None, errors=(1, 3))
-    browser.shows("NO QUORUM: no leader; 1 of 3 voters up; writes are not possible", "node 1: does not answer", "No leader")
-    assert browser.errors() == []
+    stub.cluster = cluster(4, leader=None, errors=(2, 3))
+    browser.shows("NO QUORUM: no leader; 2 of 4 voters up; writes are not possible", "node 2: does not answer", "No leader")
 
 
 def alarm(code: str):
@@ -237,7 +152,7 @@ def test_it_shows_which_nodes_are_drained_damaged_or_excluded(browser, stub):
 def test_it_shows_the_last_scrub_and_a_copy_that_is_not_verified(browser, stub):
     stub.cluster = cluster(n2={"out_of_service": "its data directory was copied"})
     scrub = {"finished_at": "2026-12-18T14:00:07Z", "equal": [2], "differing": [], "not_comparable": [3]}
-    stub.cluster["view"] = stub.cluster.get("view", {}) | {"scrub": scrub}
+    stub.cluster["view"]["scrub"] = scrub
     browser.open(stub.url)
     browser.shows("follower, not verified", "At 14:00:07 its data was equal to node 2, and not comparable with node 3.")
 
@@ -257,9 +172,8 @@ def test_it_names_a_run_in_place_of_its_steps(browser, stub):
     assert "What is wrong" not in browser.shows("rejoin-node of node 3 is running; nothing to do")
     stub.cluster = cluster(errors=(3,), n1={"run": run | {"running": False}})
     assert "empty directory" not in browser.shows("A runbook is unfinished", "raftctl rejoin-node 3")
-    stub.cluster = cluster(leader=None, errors=(2, 3))
+    stub.cluster = cluster(4, leader=None, errors=(2, 3))
     assert "empty directory" not in browser.shows("raftctl recover plan")
-    assert browser.errors() == []
 
 
 @needs_browser
@@ -300,6 +214,7 @@ def test_a_command_of_a_node_is_quoted(browser, stub):
 def test_a_lag_of_one_entry_is_drawn_flat(browser, stub):
     stub.cluster = replicating(lag=1)
     browser.open(stub.url)
+    browser.resize(1000, 800)
     browser.shows("peak in 2 min: 1")
     heights = 'return [...document.querySelectorAll("polyline")].flatMap((line) => [...line.points].map((point) => point.y))'
     browser.wait(lambda _text: browser.driver.execute_script(heights), "a graph")
@@ -311,10 +226,11 @@ def test_text_of_nodes_stays_text(browser, stub):
     tagged = {"code": TAG, "detail": TAG, "hint_steps": [{"text": TAG, "command": [TAG]}], "node": None}
     stub.cluster = cluster(name=TAG, n1={"alarms": [tagged], "version": TAG, "state": TAG}, n2={"fatal": TAG})
     stub.cluster["members"]["2"]["management"] = "javascript:alert(1)"
+    stub.cluster["view"]["out_of_service"] = TAG  # so that the links to the others are shown
+    stub.cluster["runs"] = [{"run": TAG, "began_at": BEGAN, "ended_at": BEGAN, "outcome": TAG}]
     browser.open(stub.url)
-    browser.shows(f"Cluster {TAG}")
+    browser.shows(f"Cluster {TAG}", f"run {TAG} has ended with the error {TAG}", "Node 2 (javascript:alert(1))")
     assert browser.driver.find_elements("css selector", "img, a[href^=javascript]") == []
-    assert browser.errors() == []
 
 
 @needs_browser
@@ -324,7 +240,6 @@ def test_seven_nodes_fit_a_telephone(browser, stub):
     browser.resize(360, 740)
     browser.shows("7 of 7 voters up")
     assert browser.driver.execute_script("return document.documentElement.scrollWidth") <= 360
-    browser.driver.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
 
 @needs_browser
@@ -342,7 +257,6 @@ def test_no_word_is_broken_beside_the_curve_on_a_telephone(browser, stub):
         return range.getClientRects().length;
     """
     assert browser.driver.execute_script(lines) == 1
-    browser.driver.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
 
 @needs_browser
@@ -351,7 +265,7 @@ def test_a_token_is_kept_for_the_tab_alone(browser, stub):
     browser.open(stub.url)
     browser.shows("requires a token")
     for text, seen in (("wrong", "no such token"), (TOKEN, "3 of 3 voters up")):
-        browser.driver.find_element("id", "token").send_keys(text + "\n")
+        browser.enter_token(text)
         browser.shows(seen)
     assert browser.driver.execute_script("return [localStorage.length, document.cookie]") == [0, ""]
     browser.open(stub.url)
@@ -363,4 +277,205 @@ def test_a_node_that_ends_is_named_and_its_last_status_stays(browser, stub):
     browser.open(stub.url)
     browser.shows("3 of 3 voters up")
     stub.end()
-    assert "follower" in browser.shows("This node does not answer. The data below is from")
+    assert "follower" in browser.shows("This node does not answer.", "The data below is from")
+    assert browser.driver.title == "no data from node 1: orders"
+    assert browser.links("others") == ["http://127.0.0.1:2/", "http://127.0.0.1:3/"]
+
+
+@needs_browser
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_outdated_data_keeps_its_contrast(browser, stub, scheme):
+    least_contrast = """
+        const parts = (colour) => colour.match(/[\\d.]+/g).map(Number);
+        const linear = (part) => (part <= 10 ? part / 255 / 12.92 : ((part / 255 + 0.055) / 1.055) ** 2.4);
+        const light = ([r, g, b]) => 0.2126 * linear(r) + 0.7152 * linear(g) + 0.0722 * linear(b) + 0.05;
+        const opacity = (one) => (one ? getComputedStyle(one).opacity * opacity(one.parentElement) : 1);
+        const back = parts(getComputedStyle(document.body).backgroundColor);
+        return Math.min(...[...document.querySelectorAll("main *")].map((one) => {
+            const seen = parts(getComputedStyle(one).color).map((part, place) => back[place] + (part - back[place]) * opacity(one));
+            return Math.max(light(seen) / light(back), light(back) / light(seen));
+        }));
+    """
+    features = [{"name": "prefers-color-scheme", "value": scheme}]
+    browser.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
+    stub.cluster = cluster(errors=(3,))
+    browser.open(stub.url)
+    browser.shows("2 of 3 voters up")
+    stub.end()
+    browser.shows("The data below is from")
+    assert browser.driver.execute_script(least_contrast) >= 4.5
+
+
+@needs_browser
+def test_a_poll_keeps_the_selection_the_focus_and_the_headline(browser, stub):
+    stub.cluster = cluster(errors=(3,))
+    browser.open(stub.url)
+    browser.shows("raftctl rejoin-node 3")
+    browser.driver.execute_script("""
+        document.querySelector("#members a").focus();
+        getSelection().selectAllChildren(document.querySelector("#alarms code"));
+        window.changes = 0;
+        const all = { childList: true, characterData: true, subtree: true };
+        new MutationObserver(() => changes++).observe(document.getElementById("summary"), all);
+    """)
+    aside = {"detail": "a card above the selected one", "hint": "deploy"}
+    stub.cluster = cluster(errors=(3,), n1={"set_aside": aside}, n2={"free_bytes": 2**20})
+    browser.shows("a card above the selected one", "1.0 MiB")
+    kept = browser.driver.execute_script("return [getSelection().toString(), document.activeElement.href, changes]")
+    assert kept == ["raftctl rejoin-node 3", "http://127.0.0.1:2/", 0]
+
+
+@needs_browser
+@pytest.mark.parametrize("pasted", [f"\u201c{TOKEN}\u201d", f"{TOKEN}\u200b"], ids=["curly quotes", "zero-width space"])
+def test_a_token_that_fits_no_header_is_refused(browser, stub, pasted):
+    stub.token = TOKEN
+    browser.open(stub.url)
+    browser.shows("requires a token")
+    browser.enter_token(pasted)
+    browser.shows("The token was refused", "curly quote")
+    assert browser.driver.find_element("id", "token").get_attribute("aria-invalid") == "true"
+    browser.open(stub.url)
+    browser.shows("requires a token")
+    browser.enter_token(TOKEN)
+    browser.shows("3 of 3 voters up")
+
+
+def heard_by_leader(count: int, errors: tuple[int, ...]):
+    made = cluster(count, errors=errors)
+    for node_id in errors:
+        made["view"]["replication"][str(node_id)] = {"state": "replicate", "lag": 0, "last_ack_ms_ago": 20.0}
+    return made
+
+
+@needs_browser
+@pytest.mark.parametrize(
+    ("reply", "silent"),
+    [
+        pytest.param(cluster(leader=None, errors=(2, 3)), "the others", id="alone"),
+        pytest.param(cluster(errors=(2, 3)), "the others", id="a leader that may be deposed"),
+        pytest.param(cluster(leader=None, errors=(3,), n2={"leader": 3}), "node 3", id="another node follows a silent one"),
+        pytest.param(heard_by_leader(3, (3,)), "node 3", id="the leader hears a silent one"),
+    ],
+)
+def test_it_gives_no_verdict_while_silent_voters_may_work(browser, stub, reply, silent):
+    stub.cluster = reply
+    browser.open(stub.url)
+    text = browser.shows(f"This node cannot reach {silent}.")
+    assert re.findall("NO QUORUM|voters up|not possible|recover plan|start its process|Health", text) == []
+
+
+@needs_browser
+@pytest.mark.parametrize(("members", "said"), [("1234", "does not know the present members"), ("23", "was removed")])
+def test_a_node_with_an_outdated_membership_gives_no_verdict(browser, stub, members, said):
+    later = {"committed": True, "log_id": {"term": 7, "index": 90}, "nodes": dict.fromkeys(members)}
+    stub.cluster = cluster(leader=2, n2={"membership": later})
+    browser.open(stub.url)
+    assert "voters up" not in browser.shows(f"This node {said}")
+
+
+@needs_browser
+def test_what_a_wiped_node_has_forgotten_is_no_event(browser, stub):
+    browser.open(stub.url)
+    browser.shows("3 of 3 voters up")
+    wiped = cluster(leader=None, n1={"recovering": {"until": None, "reason": "wiped"}, **alarm("recovering")})
+    stub.cluster = wiped | {"members": {}, "voters": 0, "quorum": 0, "reachable": 0, "has_quorum": False}
+    assert "What is wrong" not in browser.shows("This node was wiped")
+    assert browser.links("others") == ["http://127.0.0.1:2/", "http://127.0.0.1:3/"]
+    stub.cluster = cluster(4)
+    browser.shows("node 4 was added")
+    assert re.findall(r"node \d was \w+", browser.text_of("events")) == ["node 4 was added"]
+
+
+@needs_browser
+def test_a_node_that_a_run_rebuilds_has_no_card(browser, stub):
+    run = {"running": True, "nodes": [3], "text": "rejoin-node of node 3 is running", "command": "raftctl rejoin-node 3"}
+    stub.cluster = cluster(n1={"run": run}, n3={"recovering": {"until": None, "reason": "wiped"}, **alarm("recovering")})
+    browser.open(stub.url)
+    assert "What is wrong" not in browser.shows("nothing to do", "node 3 recovering")
+
+
+@needs_browser
+def test_a_run_is_listed_once_with_the_times_of_its_record(browser, stub):
+    run = {"run": "r1", "began_at": BEGAN, "ended_at": "", "outcome": "unfinished"}
+    stub.cluster["runs"] = [run]
+    browser.open(stub.url)
+    assert "r1 has" not in browser.shows("run r1 began")
+    stub.cluster["runs"] = [run | {"ended_at": BEGAN.replace(":06", ":09"), "outcome": "undone"}]
+    stub.until_shown()
+    assert browser.text_of("events").splitlines() == [
+        "2020-02-03 04:05:09run r1 was undone",
+        "2020-02-03 04:05:06run r1 began",
+    ]
+
+
+@needs_browser
+def test_a_stream_that_was_refused_is_named_and_tried_again(browser, stub):
+    browser.open(stub.url)
+    browser.shows("The stream of events is interrupted")
+    stub.streams = True
+    stub.send("snapshot", upto={"index": 17})
+    stub.send("revert", node=3, armed=True)
+    assert "interrupted" not in browser.shows("node 1 has a snapshot up to 17", "node 3 may rejoin with less data, once")
+
+
+@needs_browser
+def test_what_a_node_stops_reporting_or_learns_late_is_no_event(browser, stub):
+    stub.streams = True
+    browser.open(stub.url)
+    stub.send("status", term=0)
+    stub.send("term", term=7)
+    stub.send("alarm", raised=True, code="no_quorum", node=1)
+    stub.send("alarm", raised=False, code="no_quorum", node=1)
+    stub.send("leader", state="shutdown")
+    stub.send("alarm", raised=False, code="state_damaged", node=1)
+    stub.send("term", term=8)
+    browser.shows("term 8 began")
+    assert [line[8:] for line in browser.text_of("events").splitlines()] == [
+        "term 8 began",
+        "node 1: alarm no_quorum was raised",
+    ]
+
+
+@needs_browser
+def test_a_frozen_tab_does_not_keep_a_healthy_title(browser, stub):
+    browser.open(stub.url)
+    browser.shows("3 of 3 voters up")
+    browser.driver.execute_script("document.addEventListener('resume', () => (window.titleWhileFrozen = document.title))")
+    for state in ("frozen", "active"):
+        browser.driver.execute_cdp_cmd("Page.setWebLifecycleState", {"state": state})
+    assert browser.driver.execute_script("return titleWhileFrozen") == "paused by the browser: orders"
+    wait_until(lambda: browser.driver.title == "orders", "the page polls again")
+
+
+@needs_browser
+def test_a_finger_can_hit_the_link_of_a_node(browser, stub):
+    browser.open(stub.url)
+    browser.resize(360, 740)
+    browser.shows("3 of 3 voters up")
+    assert min(browser.driver.find_element("css selector", "#members a").size.values()) >= 44
+
+
+@needs_browser
+@pytest.mark.parametrize("width", [720, 840])
+def test_no_word_of_the_table_is_broken(browser, stub, width):
+    broken_words = """
+        const texts = document.createTreeWalker(document.querySelector("#members tbody"), NodeFilter.SHOW_TEXT);
+        const broken = [];
+        while (texts.nextNode()) {
+            for (const word of texts.currentNode.data.matchAll(/\\S+/g)) {
+                const range = document.createRange();
+                range.setStart(texts.currentNode, word.index);
+                range.setEnd(texts.currentNode, word.index + word[0].length);
+                if (range.getClientRects().length > 1) broken.push(word[0]);
+            }
+        }
+        return [broken, document.documentElement.scrollWidth];
+    """
+    large = {"applied": {"index": 123_456_789}, "snapshot": {"index": 123_450_000}, "version": "0.10.0"}
+    stub.cluster = cluster(5, n2=large, n3=alarm("state_unreadable"))
+    stub.cluster["view"]["replication"]["4"] |= {"state": "unreachable"}
+    stub.cluster["view"]["replication"]["5"] |= {"lag": 123_456}
+    browser.open(stub.url)
+    browser.resize(width, 900)
+    browser.shows("unreachable from the leader")
+    assert browser.driver.execute_script(broken_words) == [[], width]

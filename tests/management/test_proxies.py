@@ -156,7 +156,7 @@ async def test_the_page_works_behind_a_login_and_a_prefix(node, site, tmp_path):
     def visit() -> None:
         with chromium(tmp_path / "profile") as browser:
             browser.open(f"{site}/login")
-            browser.shows("node 1 leads")
+            browser.shows("As seen by node 1")
             asyncio.run_coroutine_threadsafe(node.raft.watched.wait(), loop).result(60)
             loop.call_soon_threadsafe(lambda: node.raft.change(term=8))
             browser.shows("term 8 began")

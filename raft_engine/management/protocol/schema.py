@@ -278,8 +278,11 @@ class OperationsRequest(Mutation, frozen=True, kw_only=True):
 
 
 class MemberError(msgspec.Struct, frozen=True):
+    """Why a member's status is missing. With `refused`, a process runs at its address, but has refused the request."""
+
     code: str
     detail: str
+    refused: bool = False
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -307,12 +310,26 @@ class HealthLimits(msgspec.Struct, frozen=True):
     step_alarms: list[str]
 
 
+class RunResult(msgspec.Struct, frozen=True):
+    """The start and the result of a runbook's run, as raftctl has recorded them. `outcome` is `unfinished`, `done`,
+    `incomplete`, or the code of raftctl's error. The times are those of the operator's machine.
+    """
+
+    run: Annotated[str, Meta(min_length=1, max_length=400)]
+    began_at: Annotated[str, Meta(max_length=40)]
+    ended_at: Annotated[str, Meta(max_length=40)] = ""
+    outcome: Annotated[str, Meta(max_length=40)] = "unfinished"
+
+
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """The health of the cluster. `reachable` counts the voters that respond to their leader. A voter does not
     count if it is recovering, excluded or stalled, or has an unexpected incarnation. `failure_tolerance` is how
     many more voters may fail.
 
     In a joint configuration, the numbers describe whichever voter set tolerates fewer failures.
+
+    `runs` has the last five runs in the asked node's data. `first_members` has the management addresses with which
+    the cluster was formed, if that node took part. It knows them even if its log is damaged.
     """
 
     cluster: str
@@ -325,6 +342,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     failure_tolerance: int
     has_quorum: bool
     limits: HealthLimits | None = None
+    runs: list[RunResult] = []
+    first_members: dict[int, str] = {}
 
 
 class PrepareDigestReply(msgspec.Struct, frozen=True):

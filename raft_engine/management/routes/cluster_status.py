@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Container, Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -15,9 +16,11 @@ from raft_engine.common.alarm_codes import ACCEPTED_ALARMS, STEP_ALARMS
 from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
 from raft_engine.core.quorum import majority
 from raft_engine.errors import TransportError
+from raft_engine.kv.store import Row
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.protocol import schema
+from raft_engine.transport.member_status import StatusRefusedError
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.metrics import ReplicationState, ServerState
@@ -47,7 +50,7 @@ async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress) -> Answ
     except TimeoutError:
         return schema.MemberError("timed_out", f"no answer from {address.raft} in {MEMBER_ANSWERS_WITHIN_S:g} s")
     except TransportError as error:
-        return schema.MemberError("unreachable", str(error))
+        return schema.MemberError("unreachable", str(error), refused=isinstance(error, StatusRefusedError))
     except UNREADABLE as error:
         return schema.MemberError("malformed", f"{address.raft}: {error}")
 
@@ -80,7 +83,23 @@ async def poll_members(node: NodeControl, skipped: Container[NodeId] = ()) -> sc
         failure_tolerance=max(0, quorum.reachable - quorum.needed),
         has_quorum=0 < quorum.needed <= quorum.reachable,
         limits=LIMITS,
+        runs=_last_runs(counts.records),
+        first_members={
+            node_id: node.tls.secured(address).management
+            for node_id, address in node.member.identity.membership.nodes.items()
+        },
     )
+
+
+def _last_runs(records: Iterable[Row]) -> list[schema.RunResult]:
+    """Return the last five runs in the records of commands, without the people and the reasons that those name."""
+    runs = []
+    for _key, value, _revision in sorted(records, key=lambda row: row[2]):
+        with suppress(*UNREADABLE):  # the command was no run, or raftctl has not written the key
+            run = msgspec.json.decode(value, type=schema.RunResult)
+            is_aborted = run.outcome == "done" and b'"command":"runs abort ' in value  # the outcome is that of the command
+            runs.append(msgspec.structs.replace(run, outcome="undone") if is_aborted else run)
+    return runs[-5:]
 
 
 class Quorum(msgspec.Struct, frozen=True):
