@@ -94,7 +94,6 @@ def any_request(chance: random.Random) -> bytes:
     target = key + b"".join(chance.choices(queries, [4, 4, 1, 1], k=chance.choice([0, 0, 0, 1, 1, 2])))
     usual = [
         b"",
-        b"Accept: */*\r\n",
         b"X-Other: 1\r\n",
         b"Range: x\r\n",
         b"Origin: x\r\n",
