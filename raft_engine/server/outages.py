@@ -37,8 +37,7 @@ class Outages:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(_INTERVAL_S)
-            raft = running_engine()
-            self.check(None if raft is None else raft.metrics(), loop.time() * 1000)
+            self.check(_metrics_of(running_engine()), loop.time() * 1000)  # a variable would keep a stopped engine alive
 
     def check(self, metrics: RaftMetrics | None, now_ms: float) -> None:
         was_frozen = now_ms - self._checked_at_ms >= self._outage_ms
@@ -70,6 +69,10 @@ class Outages:
             elif min(silent_ms, now_ms - self._expects_since_ms) >= self._outage_ms and member not in self._silent:
                 self._silent.add(member)
                 self._note("member_silent", member=member, silent_ms=round(silent_ms))
+
+
+def _metrics_of(raft: Raft | None) -> RaftMetrics | None:
+    return None if raft is None else raft.metrics()
 
 
 def _ages_of_answers_ms(metrics: RaftMetrics | None) -> dict[NodeId, float | None]:

@@ -78,7 +78,8 @@ async def until_started(*nodes: Node) -> None:
 
 
 @pytest.mark.full
-async def test_stopped_engines_leave_no_garbage_for_the_collector(tmp_path):
+async def test_stopped_engines_leave_no_garbage_for_the_collector(tmp_path, monkeypatch):
+    monkeypatch.setattr("raft_engine.server.outages._INTERVAL_S", 0.001)  # so that this watch has seen each engine
     files = Files(tmp_path, bootstrap=True)
     async with running(files, 1) as (node,):
         gc.collect()
