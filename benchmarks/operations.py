@@ -95,7 +95,7 @@ ROWS: Final = {
     "verify a backup": Wanted("ms", {ETCD: 0.75}, {HASH: 2.5}, HASH),
     "restore, until it serves": Wanted("ms", {ETCD: 0.4}, {ETCD: 0.6}, COPY),
     DELETION: Wanted("ms", {ETCD: 1}, {ETCD: 1}),
-    "digest": Wanted("ms", {ETCD: 0.4}, {HASH: 5}, HASH),
+    "digest": Wanted("ms", {ETCD: 0.4}, {ETCD: 0.4}),
     "snapshot of all nodes": Wanted("ms", {CONSTANT: 1}, {CONSTANT: 1}),
     "list keys": Wanted("ms", {ETCD: 0.2}, {ETCD: 0.25}),
     "disk of a node": Wanted("MiB", {ETCD: 0.75}, {ETCD: 0.6}),

@@ -10,10 +10,8 @@ We run `rejoin-node`. For etcd, the member is killed, `member remove` and `membe
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
 from load import SteadyWriter
@@ -73,8 +71,6 @@ def _rows(options: Options, tls: str, sizes: list[Size]) -> Iterator[Row]:
             row.goals = dict.fromkeys(etcds, goals[name]) if name in goals else {}
             if options.beside in row.samples:
                 row.notes.append(f"{options.beside}: version {version}")
-            if name == COMPARED:
-                row.notes.append(f"the processor has {'' if _has_sha_instructions() else 'no '}SHA instructions")
             if "ours" in row.samples:
                 yield row
     if failures:
@@ -119,7 +115,3 @@ def prepare_round(cluster: Cluster) -> None:
                 pass
     os.sync()
     cluster.await_calm()
-
-
-def _has_sha_instructions() -> bool:
-    return re.search(r"\b(sha_ni|sha2)\b", Path("/proc/cpuinfo").read_text()) is not None

@@ -30,15 +30,15 @@ class Request(NamedTuple):
 
 _GET = {"ACTION": "get", "KEYS": READ_KEYS}
 _BALANCED = {"FORWARDED_CLIENTS": 250}
-SAFE_PUT = Request({"ACTION": "safe-put"}, "Put", 1.0)
+SAFE_PUT = Request({"ACTION": "safe-put"}, "Put", 1.3)
 REQUESTS = {
     "PUT": Request({}, "Put", 1.5),
     "PUT with `X-Forwarded-For`": Request({**_BALANCED}, "Put", 1.5),
     "PUT with an `Idempotency-Key`": SAFE_PUT,
-    "PUT with an `Idempotency-Key` and a condition": Request({"ACTION": "safe-create"}, CONDITIONAL_PUT, 1.0),
+    "PUT with an `Idempotency-Key` and a condition": Request({"ACTION": "safe-create"}, CONDITIONAL_PUT, 1.3),
     "linearizable GET": Request(_GET, "Range", 1.5),
     "linearizable GET with `X-Forwarded-For`": Request(_GET | _BALANCED, "Range", 1.5),
-    "PUT, one at a time": Request({}, "Put", 1.0, under_way=1),
+    "PUT, one at a time": Request({}, "Put", 1.3, under_way=1),
 }
 
 

@@ -88,7 +88,7 @@ _HEADLINE: Final = {
     "rebuild and verify a node with 1 GiB, at 500 puts/s": BUSY_REBUILD,
     "time without failure tolerance in that rebuild": f"{BYTES}{_REJOIN}without failure tolerance, at 500 puts/s, with TLS",
 }
-_MACHINE_LIMITS: Final = {"backup": "copy, SHA-256 and sync", "digest": "SHA-256 of the bytes"}
+_MACHINE_LIMITS: Final = {"backup": "copy, SHA-256 and sync", "verify a backup": "SHA-256 of the bytes"}
 _CPU_TIMES: Final = {
     "processor time of the leader outside the kernel for a lone PUT": "user CPU time of the leader for a single PUT",
     "the same of a follower (mean of both)": "user CPU time of a follower for a single PUT",
@@ -165,7 +165,7 @@ def _blocks_for_users(rows: Rows, sections: dict[str, Rows]) -> dict[str, str]:
             ([title, *row.cells(ZOOKEEPER, AT_LEADER), row.rounds] for title, row in sections["connect"].items()),
         ),
         "operations": _operations(rows) + _note(_etcd_versions(sections["operations"]), _elections(rows)),
-        "rejoin": _beside_etcd(sections["rejoin"], _sha_instructions(rows)),
+        "rejoin": _beside_etcd(sections["rejoin"]),
         "command-line": _with_peers(sections["command-line"], "patronictl|pip|kv list"),
         "everyday": _everyday(sections["everyday"]),
         "library": _with_peers(sections["library"], "PySyncObj") + _note(_elections_in_snapshots(rows[_STALL])),
@@ -243,9 +243,9 @@ def _with_interfaces(rows: Rows) -> str:
     )
 
 
-def _beside_etcd(rows: Rows, *notes: str) -> str:
+def _beside_etcd(rows: Rows) -> str:
     lines = ([title, *row.cells(), row.rounds] for title, row in rows.items())
-    return table(("measurement", "ours", "etcd", "÷ etcd", "rounds"), lines) + _note(_etcd_versions(rows), *notes)
+    return table(("measurement", "ours", "etcd", "÷ etcd", "rounds"), lines) + _note(_etcd_versions(rows))
 
 
 def _etcd_versions(rows: Rows) -> str:
@@ -269,11 +269,6 @@ def _elections(rows: Rows) -> str:
 def _elections_in_snapshots(row: Row) -> str:
     (count,) = (note.split()[0] for note in row.notes if "elections" in note)
     return f"Elections during that snapshot: {count}."
-
-
-def _sha_instructions(rows: Rows) -> str:
-    notes = rows[f"{BYTES}{_REJOIN}until compared"].notes
-    return " ".join(f"{note[0].upper()}{note[1:]}." for note in notes if "SHA" in note)
 
 
 def _with_peers(rows: Rows, pattern: str) -> str:

@@ -24,8 +24,8 @@ def verdicts(size, ours, theirs, older=None):
 
 
 def test_goals_depend_on_the_size_of_values():
-    assert verdicts("keys", {"digest": 4000}, {"digest": 6000}) == [{"etcd 3.5": False}]
-    assert verdicts("bytes", {"digest": 4000}, {"digest": 6000}) == [{HASH: True}]
+    assert verdicts("keys", {"verify a backup": 2000}, {"verify a backup": 2500}) == [{"etcd 3.5": False}]
+    assert verdicts("bytes", {"verify a backup": 2000}, {"verify a backup": 2500}) == [{HASH: True}]
 
 
 def test_each_row_is_held_against_the_etcd_that_is_best_in_it():
