@@ -358,7 +358,7 @@ def test_a_full_store_alone_refuses_no_upgrade(setup, guard, release, platform, 
     assert bool(guard.why_refused(replace(release, pod_template="next"), platform)) is is_refused
 
 
-ENLARGE = """patch pvc data-raft-0 data-raft-1 data-raft-2 -p '{"spec":{"resources":{"requests":{"storage":"1.5Ti"}}}}'"""
+ENLARGE = "patch pvc data-raft-0 data-raft-1 data-raft-2 -p 'spec: {resources: {requests: {storage: 1.5Ti}}}'"
 ORPHAN = "delete statefulset raft --cascade=orphan"
 START_OVER = ["delete statefulset raft --cascade=foreground", "delete pvc data-raft-0 data-raft-1 data-raft-2"]
 
@@ -376,8 +376,8 @@ def test_other_volumes_are_refused_with_commands_that_keep_the_data(guard, relea
     platform.apply(NEW, 3)
     for pod, phase in enumerate(phases):
         platform.objects["persistentvolumeclaims", f"data-raft-{pod}"] = {"spec": CLAIM, "status": {"phase": phase}}
-    _reason, *printed = guard.why_refused(replace(release, **values), platform).splitlines()
-    assert printed == [f"kubectl -n data {words}" for words in commands]
+    printed = " && ".join(f"kubectl -n data {words}" for words in commands)
+    assert guard.why_refused(replace(release, **values), platform).endswith(f": {printed}")
 
 
 @pytest.fixture
@@ -393,11 +393,13 @@ def secret(jobs, release, platform, monkeypatch):
 )
 def test_the_printed_command_adds_a_later_name_and_keeps_the_others(secret, guard, release, platform, tmp_path, values):
     later = replace(release, **values)
-    (renewal,) = [line for line in guard.why_refused(later, platform).splitlines() if line.startswith("raftctl ")]
+    refusal = guard.why_refused(later, platform)
+    assert not set(refusal) & set('"\\\n'), "Helm 4 would escape these"
+    (renewal,) = [command for command in refusal.split(" && ") if command.startswith("raftctl ")]
     (tmp_path / "certs").mkdir(0o700)
     for name, data in (secret | {"ca.key": platform.get("secrets", "raft-ca")["data"]["ca.key"]}).items():
         (tmp_path / "certs" / name).write_bytes(base64.b64decode(data))
-    subprocess.run(["sh", "-c", f"{renewal} true"], check=True)
+    subprocess.run(["sh", "-c", renewal], check=True)
     secret |= {file.name: base64.b64encode(file.read_bytes()).decode() for file in tmp_path.glob("certs/node-*")}
     assert (guard.why_refused(later, platform), guard.why_refused(release, platform)) == ("", "")
 

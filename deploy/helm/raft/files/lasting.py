@@ -1,6 +1,7 @@
 """The guard's checks of the values that Helm cannot deliver later: the names in the certificates, and the volumes.
 
-Each refusal has the commands that deliver the value.
+Each refusal ends with the commands that deliver the value. They are one line without double quotes and backslashes, which
+Helm 4 would escape in the Job's log.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from release import NODES_MAX, Kubernetes, Release, kubectl
 
 _UNPACK: Final = (
     "-o go-template='{{range $k, $v := .data}}{{println $k $v}}{{end}}'"
-    ' | while read -r name data; do base64 -d <<< "$data" > "certs/$name"; done'
+    " | while read -r name data; do echo $data | base64 -d > certs/$name; done"
 )
 _FACTORS: Final = {unit: 1000**power for power, unit in enumerate(("", *"kMGTPE"))} | {
     f"{unit}i": 1024**power for power, unit in enumerate("KMGTPE", 1)
@@ -45,13 +46,13 @@ def why_names_are_missing(release: Release, kubernetes: Kubernetes) -> str:
         return f'{reason} Issue them with all extraNames, as in "Change certificates and tokens" in docs/kubernetes.md.'
     commands = [
         f"mkdir -m 700 certs && {kubectl(f'get secret {release.node_secret} {_UNPACK}')}",
-        kubectl(f"get secret {release.name}-ca -o jsonpath='{{.data.ca\\.key}}' | base64 -d > certs/ca.key"),
+        kubectl(f"get secret {release.name}-ca -o go-template='{{{{index .data `ca.key`}}}}' | base64 -d > certs/ca.key"),
         f"raftctl cert node --dir certs --renew {' '.join(renewals)}",
         kubectl(f"create secret generic {release.node_secret} $(printf -- '--from-file=%s ' certs/node-*)")
         + f" --dry-run=client -o json | {kubectl(f'patch secret {release.node_secret} --patch-file=/dev/stdin')}",
     ]
     # Each command runs only after the one before it, or a directory of another cluster could reach the secret.
-    return f"{reason} Run this in an empty directory, and then repeat your command:\n" + " &&\n".join(commands)
+    return f"{reason} Run this in an empty directory, and then repeat your command: {' && '.join(commands)}"
 
 
 def _is_among(name: str, names: tuple[str, ...]) -> bool:
@@ -76,17 +77,18 @@ def why_storage_must_stay(release: Release, kubernetes: Kubernetes) -> str:
     bound = [one for one, claim in claims.items() if claim["status"]["phase"] != "Pending"]
     small = [one for one in bound if _bytes(claims[one]["spec"]["resources"]["requests"]["storage"]) < wanted]
     commands = [kubectl(f"delete statefulset {release.name} --cascade={'orphan' if bound else 'foreground'}")]
-    if small and name == release.storage_class:
-        patch = f'{{"spec":{{"resources":{{"requests":{{"storage":"{release.storage_size}"}}}}}}}}'
+    grows = bool(small) and name == release.storage_class
+    if grows:
+        patch = f"spec: {{resources: {{requests: {{storage: {release.storage_size}}}}}}}"
         commands.insert(0, kubectl(f"patch pvc {' '.join(small)} -p '{patch}'"))
     if claims and not bound:  # no volume was ever made, so there is no data
         commands.append(kubectl(f"delete pvc {' '.join(claims)}"))
-    reason = (
-        f"Kubernetes cannot change `storage` in a StatefulSet. Keep storage.size={size},storage.className={name}, or run the "
-        "commands below, which keep all data, and then repeat yours. A volume that must shrink, change its class, or cannot "
-        'grow gets the new values only when you then follow "Rebuild a node" in docs/kubernetes.md.'
+    return (
+        "Kubernetes cannot change `storage` in a StatefulSet. A volume that must shrink, change its class, or cannot grow gets "
+        'the new values only through "Rebuild a node" in docs/kubernetes.md. '
+        f"Keep storage.size={size},storage.className={name}, or run these commands, which keep all data, and then repeat "
+        f"yours{' (without the patch if the volumes cannot grow)' if grows else ''}: {' && '.join(commands)}"
     )
-    return "\n".join([reason, *commands])
 
 
 def _bytes(size: str) -> Decimal:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any, Final
 
 from tests.rehearsal.kubernetes import images
@@ -72,10 +73,10 @@ def selectors(lab: Lab) -> list[dict[str, str]]:
 
 
 def printed_commands(output: str, first: str) -> str:
-    """Return the lines of a refusal from the one that begins with `first`, as a person would paste them."""
-    commands, found, _ = output.partition(f"\n{first}")[2].partition("\nIf this was a rollback")
+    """Return the commands with which a refusal ends, as a person would paste them. Helm 4 shows a line's end as \\n."""
+    found = re.search(rf": ({first} .*?)(\n|\\n)If this was a rollback", output)
     require(found, f"the refusal has no commands that begin with {first!r}:\n{output}")
-    return first + commands
+    return found[1]
 
 
 def voters(lab: Lab) -> list[int]:
