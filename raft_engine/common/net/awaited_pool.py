@@ -26,7 +26,7 @@ from yarl import URL
 from raft_engine.common.net import pool
 from raft_engine.common.net.exchange import Exchange, ProtocolError
 from raft_engine.common.net.lookups import awaited_addresses_of
-from raft_engine.common.net.pool import KEEP_ALIVE_S, SEND_BYTES, Head, Pool, lasts_until_close
+from raft_engine.common.net.pool import HEAD_BYTES_MAX, KEEP_ALIVE_S, SEND_BYTES, Head, Pool, lasts_until_close
 
 CLOSE_AFTER_S: Final = 5.0
 """How long the connections of a client stay open after the client was garbage-collected."""
@@ -187,10 +187,15 @@ def _cause_of(error: Exception) -> Exception:
     """Return the error of the socket or of TLS behind one of aiohttp, or else an error that shows no secret."""
     if isinstance(error, aiohttp.ClientHttpProxyError):
         return ProtocolError(f"{error.status} {error.message}")
+    if isinstance(error, aiohttp.ClientResponseError):
+        return ProtocolError("the reply is not valid HTTP")
     cause: BaseException = error
     while isinstance(cause, aiohttp.ClientError) and cause.__cause__ is not None:
         cause = cause.__cause__
-    return cause if isinstance(cause, OSError) else ProtocolError(type(error).__name__)
+    if isinstance(cause, OSError):
+        return cause
+    was_closed = isinstance(error, aiohttp.ServerDisconnectedError)
+    return ProtocolError("the server closed the connection without a complete reply" if was_closed else type(error).__name__)
 
 
 def _abort(transport: asyncio.Transport) -> None:
@@ -214,7 +219,11 @@ async def _session_of_loop(tls: ssl.SSLContext | None, *, has_proxy: bool) -> As
     """Yield a session, whose connections are closed when this generator is dropped or its event loop shuts down."""
     async with _Connector(tls, has_proxy=has_proxy) as connector:
         session = aiohttp.ClientSession(
-            connector=connector, cookie_jar=aiohttp.DummyCookieJar(), request_class=_Request, auto_decompress=False
+            connector=connector,
+            cookie_jar=aiohttp.DummyCookieJar(),
+            request_class=_Request,
+            auto_decompress=False,
+            max_field_size=HEAD_BYTES_MAX,
         )
         session._retry_connection = False  # noqa: SLF001 (aiohttp would repeat a PUT or a DELETE without telling)
         yield session

@@ -35,7 +35,7 @@ IDLE_MAX: Final = 32
 SEND_BYTES: Final = 32 * 1024
 """A send of this size fits into the buffers of an idle connection."""
 _READ_BYTES: Final = 64 * 1024
-_HEAD_BYTES_MAX: Final = 128 * 1024
+HEAD_BYTES_MAX: Final = 128 * 1024
 
 Head = tuple[int, Mapping[str, str]]
 """The status of a response, and its headers by their names in lower case."""
@@ -257,7 +257,7 @@ class _Connection:
                         break
                     raise ProtocolError("the server closed the connection without a complete reply")
                 reader.feed(data)
-                if not reader.status and (head_bytes := head_bytes + len(data)) > _HEAD_BYTES_MAX:
+                if not reader.status and (head_bytes := head_bytes + len(data)) > HEAD_BYTES_MAX:
                     raise ProtocolError("the head of the reply is too long")
                 exchange.receive(b"".join(reader.pieces))
                 reader.pieces.clear()
