@@ -125,7 +125,7 @@ def explained(
 
     if why.is_refusal:
         return CtlError("certificate_refused", why.detail, hint=why.hint)
-    if why.reason == "other" and isinstance(error, NoReplyError):
+    if isinstance(error, NoReplyError):
         return None  # the request may have arrived, which the code `unreachable` would deny
     renewal = NO_ADVICE if node_certificate is None else _renewal(why, node_certificate, host, files)
     kind = DistrustError if isinstance(cause, ssl.SSLCertVerificationError) else CtlError

@@ -24,7 +24,7 @@ from raft_engine.common.net import lookups
 from raft_engine.common.net.exchange import NoResponseError, NotSentError
 from raft_engine.common.net.pool import Response, _Connection, is_readable
 from raft_engine.common.tls import client_context, read_credentials
-from raft_engine.errors import ForwardToLeader, TransportError
+from raft_engine.errors import ForwardToLeader, OutcomeUnknown, TransportError
 from raft_engine.recipes import Shared
 from raft_engine.recipes.client.endpoints import Access, Endpoints, pool_class
 from tests.certificates import DAY, Authority
@@ -311,6 +311,26 @@ async def test_a_certificate_that_is_refused_after_the_handshake_is_explained(tm
         server.RequestHandlerClass = Refusing
         add = kind(Shared, server.url.replace("http", "https"), ca_file=authority.file, timeout_s=120).counter("n").add
         with pytest.raises(TransportError, match="cert_file"):
+            await (add() if kind is connect else asyncio.to_thread(add))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [connect, sync.connect], ids=["awaited", "blocking"])
+async def test_plain_text_after_the_handshake_is_no_refusal(tmp_path, kind):
+    authority, tls = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*authority.node(1))
+
+    class Breaking(Handler):
+        def handle(self):
+            with contextlib.suppress(OSError), tls.wrap_socket(self.connection.dup(), server_side=True) as secured:
+                secured.recv(65536)
+                self.wfile.write(b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
+                self.rfile.read()
+
+    with serving() as server:
+        server.RequestHandlerClass = Breaking
+        add = kind(Shared, server.url.replace("http", "https"), ca_file=authority.file, timeout_s=1).counter("n").add
+        with pytest.raises((OutcomeUnknown, ForwardToLeader)):  # the latter if no command was sent in time
             await (add() if kind is connect else asyncio.to_thread(add))
 
 

@@ -481,11 +481,12 @@ def _responses_in(batch: Response, count: int) -> list[Response]:
 
 def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
     """Return the cause of `error` if the cause is a refused TLS handshake. No request was read then."""
+    words = ["CERTIFICATE", "UNKNOWN_CA", "HANDSHAKE"]
+    if isinstance(error, NotSentError):  # later, plain text does not show that the request was unread
+        words.append("WRONG_VERSION")
     while error is not None:
         if isinstance(error, ssl.SSLError) and hasattr(error, "reason"):  # aiohttp's own `SSLError` has no reason
-            reason = error.reason or ""
-            is_refusal = any(word in reason for word in ("CERTIFICATE", "UNKNOWN_CA", "WRONG_VERSION", "HANDSHAKE"))
-            return error if is_refusal else None
+            return error if any(word in (error.reason or "") for word in words) else None
         error = error.__cause__ or error.__context__
     return None
 

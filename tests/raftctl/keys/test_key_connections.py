@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import inspect
+import os
 import socket
 import ssl
 import struct
@@ -16,6 +17,8 @@ from raft_engine.common.tls import read_credentials, server_context
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.http.server import ManagementServer
 from raftctl.client.http import Http
+from raftctl.client.http_types import NO_TLS_FILES
+from raftctl.client.tls import explained
 from raftctl.client.transport import Attempt, NoReplyError, NotSentError, ProxyRefusedError
 from raftctl.config.access_file import AccessFile
 from raftctl.keys import (
@@ -298,6 +301,36 @@ async def test_a_reply_over_tls_that_is_cut_off_is_not_believed(kind, server, au
 
     server.answer = cut_first
     assert (await do(kind(await server.start(tls_of(authority)), ca_file=authority.file).get, "k")).value == b"v"
+
+
+async def test_plain_text_in_answer_to_a_write_over_tls_leaves_it_in_doubt(kind, server, authority):
+    async def break_tls(writer):
+        os.write(writer.get_extra_info("socket").fileno(), b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
+
+    server.answer = break_tls
+    url = await server.start(tls_of(authority))
+    with pytest.raises(NoReplyError) as raised:
+        await send(kind(url), url, tls=ssl.create_default_context(cafile=authority.file))
+    assert explained(raised.value, url, NO_TLS_FILES) is None, "each explanation denies that the request was read"
+
+
+async def test_a_gateway_may_add_a_long_header(kind, server):
+    async def answer(writer):
+        writer.write(FOUND.replace(b"a=b", b"a=" + b"b" * 20_000))
+
+    server.answer = answer
+    assert (await send(kind(url := await server.start()), url)).body == b"v"
+
+
+@pytest.mark.parametrize(("reply", "text"), [(b"", "closed the connection"), (b"SSH-2.0\r\n\r\n", "not valid HTTP")])
+async def test_a_missing_reply_is_described_in_words(kind, server, reply, text):
+    async def answer(writer):
+        writer.write(reply)
+        writer.close()
+
+    server.answer = answer
+    with pytest.raises(NoReplyError, match=text):
+        await send(kind(url := await server.start()), url)
 
 
 async def test_a_proxy_does_not_see_the_token(kind, server, authority, monkeypatch):
