@@ -116,7 +116,8 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> _Fixes:
         likely = Advice(f"the node is running and the leader reaches it, so {firewall}")
         return _Fixes(likely, others=_if_moved(facts, node))
     if facts.is_local:
-        likely = Advice("to start it", Command("dev start", node.node_id or NODE), "if it hangs, stop it first")
+        start, stop = (Command(verb, node.node_id or NODE) for verb in ("dev start", "dev stop"))
+        likely = Advice("to start it", start, "if it hangs, stop it first", stop)
         return _Fixes(likely, others=Advice())
     restart = site_among(facts.now.statuses, node.node_id).service("restart")
     likely = Advice("start its process, or restart it if it hangs", restart)

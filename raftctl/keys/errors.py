@@ -43,7 +43,7 @@ def public(error: CtlError, *, is_read: bool = False) -> RaftError:
     if meaning.may_have_taken_effect and not is_read:
         return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, error.message, hint="read the key before you retry"))
     if error.code in _UNKNOWN_REQUEST:
-        return ConfigError(f"{error.message}; the URL is not that of a management endpoint")
+        return ConfigError(f"{error.message}; the URL is not that of a management endpoint, such as https://HOST:9101")
     if is_other_server(error):
         return ConfigError(f"{error.message}; check the endpoints")
     if isinstance(error, DistrustError):

@@ -18,7 +18,7 @@ from raftctl.advice import Advice, Hint
 from raftctl.errors import CtlError
 
 SCHEMA: Final = "raftctl/v1"
-_CONTROL_CHARACTERS: Final = r"[\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
+_CONTROL_CHARACTERS: Final = r"[\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
 
 
 _ADVICE: Final = "\0advice"

@@ -132,7 +132,7 @@ class ManagementServer:
 
 def _refusal_of_plaintext() -> bytes:
     """Return the reply to a client that uses http."""
-    problem = ProblemError("tls_required", "the request came without TLS; use https://")
+    problem = ProblemError("tls_required", "the request came without TLS")
     body = msgspec.json.encode(problem_body(problem, None))
     head = b"HTTP/1.1 400 Bad Request\r\ncontent-type: %b\r\ncontent-length: %d\r\nconnection: close\r\n\r\n"
     return head % (PROBLEM_JSON, len(body)) + body

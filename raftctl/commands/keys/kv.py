@@ -33,7 +33,7 @@ from raftctl.keys.values import VALUE_BYTES_MAX, check_key
 from raftctl.output.render import Page
 from raftctl.output.tables import Column
 from raftctl.session import Session
-from raftctl.text import printable, typed_bytes
+from raftctl.text import counted, printable, typed_bytes
 from raftctl.views.key_ttls import TTL_COLUMNS, ttl_cells, ttl_fields
 from raftctl.views.key_usage import usage_table
 
@@ -284,7 +284,7 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
                 key_count += len(page.rows)
                 if key_count == limit and not listing.is_complete and not has_warned:
                     has_warned = True
-                    session.output.warn(f"only the first {limit} keys are shown (--limit)")
+                    session.output.warn(f"the list ends after {counted(limit, 'key')} (--limit)")
                 yield page
             if not key_count and prefix.endswith("*"):
                 session.output.note("the prefix includes the *, because a prefix has no wildcards")

@@ -32,7 +32,7 @@ def test_control_characters_that_json_allows_are_escaped(code):
 def test_the_text_is_that_of_the_standard_library(encoding, value):
     def wanted(indent):
         text = json.dumps(value, indent=indent, ensure_ascii=encoding != "utf-8")
-        return re.sub("[\x7f\x9b\u202e\ufeff\udc80]", lambda match: f"\\u{ord(match[0]):04x}", text)
+        return re.sub("[\x7f\x9b\u2028\u202e\ufeff\udc80]", lambda match: f"\\u{ord(match[0]):04x}", text)
 
     stream = SimpleNamespace(encoding=encoding)
     with pytest.MonkeyPatch.context() as patch:
