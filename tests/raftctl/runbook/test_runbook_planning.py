@@ -115,9 +115,9 @@ def test_a_rejected_token_is_not_waited_out(toy, cluster):
 def test_a_silent_node_gets_the_full_timeout_before_a_refusal(toy, cluster, monkeypatch, down, holds, expected):
     observe, polls = HttpClusterClient.observe, []
 
-    def noting(client, *, full_timeout_for=()):
+    def noting(client, *, full_timeout_for=(), **others):
         polls.append(full_timeout_for is ALL_NODES)
-        return observe(client, full_timeout_for=full_timeout_for)
+        return observe(client, full_timeout_for=full_timeout_for, **others)
 
     monkeypatch.setattr(HttpClusterClient, "observe", noting)
     cluster.down.update(dict.fromkeys(down, REFUSED))
