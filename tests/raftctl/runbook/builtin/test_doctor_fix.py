@@ -266,11 +266,11 @@ def test_it_stops_if_writes_would_stop_during_the_rebuild(raftctl, among_fakes):
 def test_a_node_that_restarts_during_the_diagnosis_fails_no_timer(cluster, raftctl, monkeypatch, silent_polls, code):
     second_poll, polls = doctor._second_poll, itertools.count()
 
-    def during_restart(session):
+    def during_restart(*arguments):
         with monkeypatch.context() as patch:
             if next(polls) < silent_polls:
                 patch.setattr(cluster, "down", {3: REFUSED})
-            return second_poll(session)
+            return second_poll(*arguments)
 
     monkeypatch.setattr(doctor, "_second_poll", during_restart)
     raftctl(FIX, code=code)
