@@ -300,17 +300,21 @@ def _gain_of_compiling(rows: Rows) -> str:
 
 def _headline(rows: Rows, sections: dict[str, Rows]) -> str:
     shown = {title: rows[name] for title, name in _HEADLINE.items()}
-    versions = " or ".join(sorted({row.run.version for row in shown.values()}))
+    version = next(iter(shown.values())).run.version
     processors = " or ".join(sorted({row.run.about["machine"].partition(" of ")[0] for row in shown.values()}))
     heading = _paragraph(
-        f"The table compares the [compiled build](docs/raft-engine.md#the-compiled-build) of {versions} with etcd. Both use",
+        f"The table compares the [compiled build](docs/raft-engine.md#the-compiled-build) of {version} with etcd. Both use",
         f"fsync, and TLS on both ports. Three nodes and their clients share {processors}. The rates are for 64 concurrent",
         "requests with a token for one prefix, and the rebuild uses no tokens. etcd has no idempotency keys, so its requests",
         "lack them.",
         *caveats(shown.values()),
     )
     lines = (
-        (title + row.sign_of_rounds, row.figure(), row.figure(row.best_peer) + (row.interface and f" ({row.interface})"))
+        (
+            title + row.sign_of_rounds + ("" if row.run.version == version else f" ({row.run.version})"),
+            row.figure(),
+            row.figure(row.best_peer) + (row.interface and f" ({row.interface})"),
+        )
         for title, row in shown.items()
     )
     worst = _worst_loss(sections | {"unsecured": _titled(rows, _RATES)})

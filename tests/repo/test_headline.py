@@ -85,7 +85,8 @@ def test_a_row_of_another_version_or_of_a_busy_run_says_so(pages_with):
     pages = pages_with({BUSY_REBUILD: {"about": earlier}})
     assert "| 8.0.0 † | load average 3.40, **busy** |" in pages[PAGE]
     assert "† marks a separate run of version 8.0.0." in pages[PLOT]
-    assert "of version 8.0.0 or version 9.0.0" in pages[README]
+    assert "of version 9.0.0 with" in pages[README]
+    assert "at 500 puts/s (version 8.0.0) |" in pages[README]
     for text in (pages[README], pages[PLOT]):
         assert "was busy" in text
 
