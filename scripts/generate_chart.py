@@ -51,6 +51,10 @@ def _values() -> Schema:
     schedule = _text(r"@[a-z]+|\S+( \S+){4}")
     amounts: Schema = {"type": "object", "additionalProperties": _AMOUNT}
     resources = _some_keys(requests=amounts, limits=amounts)
+    # Helm 3 lets Kubernetes drop an unknown key, and the selector that is then empty admits every pod.
+    selector = _some_keys(matchLabels=_LABELS, matchExpressions=_list({"type": "object"}))
+    client = _some_keys(podSelector=selector, namespaceSelector=selector, ipBlock={"type": "object"}) | {"minProperties": 1}
+    named: Schema = {"type": "object", "required": ["name"]}
     optional: dict[str, Schema] = {  # `--reuse-values` leaves out each value that the installed chart lacks
         "fullnameOverride": optional_name,
         "priorityClassName": optional_name,
@@ -61,9 +65,10 @@ def _values() -> Schema:
         "toolResources": resources,
         "selectBy": {"enum": ["auto", "own", "app"]},
         "service": _some_keys(type={"enum": ["ClusterIP", "NodePort", "LoadBalancer"]}, annotations=_LABELS),
-        "networkPolicy": _some_keys(enabled=_FLAG, clients=_list({"type": "object", "minProperties": 1})),
+        "networkPolicy": _some_keys(enabled=_FLAG, clients=_list(client)),
         "topologySpreadConstraints": _list({"type": "object", "required": ["maxSkew", "topologyKey", "whenUnsatisfiable"]}),
-        **dict.fromkeys(("extraEnv", "extraVolumes", "extraVolumeMounts"), _list({"type": "object", "required": ["name"]})),
+        "extraEnv": _list(named | {"properties": {"value": {"type": "string"}}}),
+        **dict.fromkeys(("extraVolumes", "extraVolumeMounts"), _list(named)),
         "enabled": _FLAG,  # the usual condition of a parent chart
         "global": {"type": "object"},  # Helm adds this value to a chart that another chart includes
     }

@@ -115,7 +115,8 @@ def test_the_values_of_the_service_and_of_the_nodes_arrive():
     objects = render(EVERYTHING)
     service, pod = objects["Service/raft-client"], objects["StatefulSet/raft"]["spec"]["template"]["spec"]
     (container,), (spread,) = pod["containers"], pod["topologySpreadConstraints"]
-    assert spread.pop("labelSelector") == objects["NetworkPolicy/raft"]["spec"]["podSelector"]
+    (apart,) = pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
+    assert spread.pop("labelSelector") == apart["podAffinityTerm"]["labelSelector"]
     arrived = {
         "service": {"type": service["spec"]["type"], "annotations": service["metadata"]["annotations"]},
         "topologySpreadConstraints": [spread],
@@ -227,6 +228,8 @@ def test_the_operator_of_prometheus_gets_the_alerts_and_their_label():
         ({"podLabels": {"app": "shop"}}, "podLabels cannot set the label app"),
         ({"extraEnv": [{"name": "SETTINGS"}]}, "extraEnv cannot have the name SETTINGS"),
         ({"extraVolumes": [{"name": "data"}]}, "extraVolumes cannot have the name data"),
+        ({"extraEnv": [{"name": "WORKERS", "value": 4}]}, "extraEnv"),
+        ({"networkPolicy": {"clients": [{"namespaceSelector": {"name": "shop"}}]}}, "namespaceSelector"),
         ({"service": {"type": "ExternalName"}}, "type"),
         ({"fullnameOverride": "a.b"}, "fullnameOverride"),
         ({"enabled": False}, "condition: raft.enabled"),

@@ -171,19 +171,24 @@ def test_the_volume_of_the_backups_keeps_its_class(tmp_path, name, is_refused):
     assert (done.returncode, "kubectl -n data delete pvc raft-backups" in done.stderr) == (is_refused, is_refused)
 
 
-def test_the_policy_admits_the_chart_s_pods_and_keeps_the_raft_port_for_nodes(released):
-    objects = render(
-        ALL_PODS | {"networkPolicy": {"enabled": True, "clients": [{"podSelector": {"matchLabels": {"a": "b"}}}]}}
-    )
+@pytest.mark.parametrize("select_by", ["app", "own"])
+def test_the_policy_admits_the_chart_s_pods_and_keeps_the_raft_port_for_nodes(released, select_by):
+    """The pods have only the labels of their templates, because Cilium ignores those that the controller adds."""
+    clients = [{"podSelector": {"matchLabels": {"a": "b"}}}]
+    objects = render(ALL_PODS | {"selectBy": select_by, "networkPolicy": {"enabled": True, "clients": clients}})
     policy = objects["NetworkPolicy/raft"]["spec"]
 
     def ports(pod):
         rules = [rule for rule in policy["ingress"] if any(selects(peer["podSelector"], pod) for peer in rule["from"])]
         return {one["port"] for rule in rules for one in rule["ports"]}
 
-    for node in (pod_of(one["StatefulSet/raft"], 8) for one in (objects, render({}, chart=released))):
-        assert (selects(policy["podSelector"], node), ports(node)) == (True, {9101, 9201})
-    assert (selects(policy["podSelector"], STRANGER), ports(STRANGER)) == (False, set())
+    node, old_node = (pods_of(one)["StatefulSet/raft"] for one in (objects, render({}, chart=released)))
+    assert (selects(policy["podSelector"], node), ports(node)) == (True, {9101, 9201})
+    assert not selects(policy["podSelector"], STRANGER)
+    if select_by == "app":
+        assert ports(old_node) == {9101, 9201}
+    else:
+        assert ports(STRANGER) == set()
     for pod in (*tool_pods(objects), {"metadata": {"labels": {"a": "b"}}}):
         assert ports(pod) == {9101}
 
@@ -370,3 +375,4 @@ def test_reusing_the_released_values_gives_the_other_defaults(released, tmp_path
     shutil.copy(released / "values.yaml", chart)
     values = ALL_PODS | {"antiAffinity": "required"}
     assert render(values, "raft", "--is-upgrade", *options, chart=chart) == render(values, "raft", *options)
+    assert "--reset-then-reuse-values" in helm_template({}, "raft", "--is-upgrade", *options, chart=chart).stderr

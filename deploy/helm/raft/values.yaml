@@ -66,8 +66,8 @@ networkPolicy:
   # An example is `[{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}]`.
   clients: []
 
-# The Services and the disruption budget select pods by the label app (app), or also by raft-engine/node-of (own), which only
-# nodes have. With auto, they take the second label if every pod has it when Helm runs, and the pods of 0.9.0 lack it.
+# The Services, the disruption budget and the policy know a node by the label app (app), or also by raft-engine/node-of (own),
+# which only nodes have. With auto, they take that label if every pod has it when Helm runs, and the pods of 0.9.0 lack it.
 # `helm template` and Argo CD cannot see the pods, so give them own for a new release, or once all pods have been replaced.
 selectBy: auto
 

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (3be0f5455198). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (625545a898b8). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -69,6 +69,12 @@ select has no name in the DNS. So `auto` needs the label on each pod, and in the
 {{- $by }}
 {{- end }}
 
+{{/* The labels that every node has. The plain manifests have the second as a comment, until their guide activates it. */}}
+{{- define "raft.selector" -}}
+app: {{ include "raft.name" . }}
+{{ if ne (include "raft.selectBy" .) "own" }}# {{ end }}raft-engine/node-of: {{ include "raft.name" . }}
+{{- end }}
+
 {{/*
 With these variables, raftctl ignores a proxy that the platform sets, and its hints can be pasted outside its pod.
 `workload` ends the name of the Deployment in those hints.

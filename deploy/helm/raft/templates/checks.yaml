@@ -19,6 +19,11 @@
 {{- end }}
 {{- end }}
 
+{{- /* With --reuse-values, the defaults of the installed chart replace those of this one. Those of 0.9.0 lack selectBy. */}}
+{{- if and (not (hasKey .Values "selectBy")) (eq .Values.antiAffinity "preferred") }}
+{{- fail "--reuse-values would keep the old default antiAffinity=preferred, with which one machine can hold a majority; use --reset-then-reuse-values, which keeps the values that you have set" }}
+{{- end }}
+
 {{- /* Helm drops every value that an upgrade does not repeat. */}}
 {{- if and .Release.IsUpgrade (kindIs "invalid" .Values.backup.enabled) }}
 {{- $backups := lookup "batch/v1" "CronJob" .Release.Namespace (print $name "-backup") }}

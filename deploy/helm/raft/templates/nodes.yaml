@@ -1,6 +1,5 @@
 {{- $name := include "raft.name" . }}
-{{- /* The plain manifests have the second label as a comment, which their guide removes once every pod has that label. */}}
-{{- $selector := printf "app: %s\n%sraft-engine/node-of: %s" $name (ternary "" "# " (eq (include "raft.selectBy" .) "own")) $name }}
+{{- $selector := include "raft.selector" . }}
 {{- $service := .Values.service | default dict -}}
 # Pods of an earlier version read this file when they restart. So other settings belong in SETTINGS below.
 apiVersion: v1
