@@ -144,9 +144,9 @@ def test_the_own_label_selects_only_once_every_pod_has_it(released, tmp_path, te
 
 def test_the_manifests_select_by_the_own_label_only_after_their_rollout():
     (*_, line), (*_, again) = (commands(sections(MANIFESTS_GUIDE)[f"{step} without Helm"]) for step in ("Set up", "Upgrade"))
-    waiting, editing, _applying = re.split(r" && | \| ", line)
+    *_, waiting, editing, _applying = re.split(r" && | \| ", line)
     edited = subprocess.run(["sh", "-c", editing], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    assert (again, "rollout status" in waiting) == (line, True)
+    assert (again.endswith(line), "rollout status" in waiting) == (True, True)
     assert all(selects(one, STRANGER) for one in selectors_of(by_name((ROOT / "deploy/kubernetes/raft.yaml").read_text())))
     assert selectors_of(by_name(edited)) == selectors_of(render({"selectBy": "own"}))
 

@@ -259,13 +259,51 @@ def test_no_kubernetes_command_can_overwrite_a_backup():
 
 
 def test_the_manifests_are_applied_again_only_to_a_healthy_cluster_and_with_its_size():
-    *_, size, apply, _status = commands(sections("../deploy/kubernetes/README.md")["Upgrade without Helm"])
+    *_, size, apply = commands(sections("../deploy/kubernetes/README.md")["Upgrade without Helm"])
     assert "{.spec.replicas}" in size
-    assert apply.endswith("raftctl health --wait && kubectl -n NAMESPACE apply -f deploy/kubernetes")
+    assert "raftctl health --wait && kubectl -n NAMESPACE apply -f deploy/kubernetes" in apply
 
 
 def test_a_restore_on_kubernetes_deletes_nothing():
     assert [line for line in commands(sections("kubernetes.md")["Restore a backup"]) if "delete" in line] == []
+
+
+def pasted(text: str, failing: str, directory: Path) -> str:
+    """Run all commands of a text, and return the calls of kubectl and Helm. A call fails if it contains `failing`."""
+    stand_ins = f"""
+        kubectl() {{ echo "$*" >> calls; [[ "$*" != *'{failing}'* ]]; }}
+        helm() {{ kubectl "$@"; }}
+        raftctl() {{ :; }}
+    """
+    script = "\n".join([stand_ins, *commands(text)])
+    subprocess.run(["bash", "-c", script], cwd=directory, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    return (directory / "calls").read_text()
+
+
+@pytest.mark.parametrize(
+    ("page", "heading", "check", "change"),
+    [
+        ("kubernetes.md", "Remove nodes", "upgrade raft", "delete"),
+        ("kubernetes.md", "Rebuild a node", "condition=Ready", "delete"),
+        ("../deploy/kubernetes/README.md", "Upgrade without Helm", "raftctl health", "apply"),
+    ],
+)
+def test_a_pasted_recipe_changes_nothing_after_its_check_has_failed(tmp_path, page, heading, check, change):
+    assert change not in pasted(sections(page)[heading], check, tmp_path)
+    assert change in pasted(sections(page)[heading], "no call", tmp_path)
+
+
+def test_fetching_the_certificates_overwrites_no_key(tmp_path):
+    key = tmp_path / "certs/ca.key"
+    key.parent.mkdir()
+    key.write_text("the only copy")
+    pasted(sections("kubernetes.md")["Change certificates and tokens"], "raft-ca", tmp_path)
+    assert key.read_text() == "the only copy"
+
+
+def test_a_recovery_on_kubernetes_deletes_volumes_between_its_plan_and_the_new_cluster():
+    lines = "\n".join(commands(sections("kubernetes.md")["Recover from a lost majority"]))
+    assert re.findall("recover plan|delete pvc|new-cluster", lines) == ["recover plan", "delete pvc", "new-cluster"]
 
 
 def test_every_printed_command_of_kubernetes_names_its_namespace():

@@ -14,8 +14,7 @@ def lost_volume(lab: Lab) -> str:
     before = steps.statuses(lab)
     lab.follow("Rebuild a node")
     lab.operator.type(f"{steps.UPGRADE} --set repair.enabled=true")
-    for line in shown("Rebuild a node", {"raft-2": "raft-1"})[:2]:
-        lab.operator.type(line)
+    lab.operator.type(shown("Rebuild a node", {"raft-2": "raft-1"})[0])
     lab.wait_until_running("raft-1")
     lab.operator.type("kubectl wait --for=condition=Ready pod/raft-1 --timeout=280s")
     lab.operator.type(f"{RAFTCTL} health --wait --timeout 2m")
@@ -52,7 +51,7 @@ def restore(lab: Lab) -> str:
 
 
 def lost_majority(lab: Lab) -> str:
-    """Three of five voters lose their volumes. The guide's steps 2 and 4 are for each surviving node."""
+    """Three of five voters lose their volumes. The guide's steps 1 and 4 are for each surviving node."""
     require(steps.voters(lab) == [1, 2, 3, 4, 5], "this event needs five voters")
     old_id = steps.statuses(lab)[1]["cluster_id"]
     lost = '--lost 3="volume destroyed"'
@@ -62,7 +61,7 @@ def lost_majority(lab: Lab) -> str:
         lost: " ".join(lost.replace("3", node) for node in "345"),
     }
     lines = shown("Recover from a lost majority", words)
-    emptying, inspecting, (planning,), creating, finishing = lines[:2], lines[2:5], lines[5:6], lines[6:8], lines[8:]
+    inspecting, (planning,), emptying, creating, finishing = lines[:3], lines[3:4], lines[4:6], lines[6:8], lines[8:]
 
     def type_for(node: int, commands: list[str]) -> None:
         for line in commands:
@@ -70,7 +69,7 @@ def lost_majority(lab: Lab) -> str:
 
     with lab.writer.resting():
         lab.operator.type(f"{RAFTCTL} verify digest")  # the survivors then have every acknowledged write
-        for line in emptying:
+        for line in emptying:  # step 3 comes first here, because it is also the loss
             lab.operator.type(line)
         for node in (1, 2):
             type_for(node, inspecting)

@@ -34,9 +34,9 @@ def dead_machine(lab: Lab) -> str:
     worker = _worker_with_one_node(lab)
     ordinal = _places(lab).index(worker.name)
     node = {"raft-2": f"raft-{ordinal}"}
-    deleting, _, waiting, rejoining = rebuild = shown("Rebuild a node", node | {"node 3": f"node {ordinal + 1}"})
+    deleting, waiting, rejoining = rebuild = shown("Rebuild a node", node | {"node 3": f"node {ordinal + 1}"})
     away_s = _switch_off_with_raftctl(lab, worker)
-    lab.operator.type(deleting)
+    lab.operator.type(f"{deleting} --wait=false")  # the operator would interrupt it
     lab.follow("If a machine is dead", node)
     wait_until(
         lambda: "anti-affinity" in str(lab.get("pods -l app=raft")["items"][ordinal:][:1]), "the pod waits", pause_s=2
@@ -59,12 +59,14 @@ def dead_majority(lab: Lab) -> str:
         "--lost 2=": f"--lost {lost[0] + 1}=",
         "--lost 3=": f"--lost {lost[1] + 1}=",
     }
-    claims, pods, *recovering = shown("Recover from a lost majority", words)
+    lines = shown("Recover from a lost majority", words)
+    planning, (claims, pods), recovering = lines[:4], lines[4:6], lines[6:]
     workers = [lab.workers["n2"], lab.workers["n3"]]
     with lab.writer.resting():
         lab.operator.type(f"{RAFTCTL} verify digest")  # the survivor then has every acknowledged write
         away_s = _switch_off_with_raftctl(lab, *workers)
-        lab.operator.type(f"{claims} && {pods} --force")
+        for line in (*planning, claims, f"{pods} --force"):
+            lab.operator.type(line)
         lab.follow("Without a spare machine", {"raft-2": both})
         for line in recovering:
             lab.operator.type(line)

@@ -80,12 +80,11 @@ def last_release(lab: Lab) -> str:
     _set_up_last_release(lab)
     old_id = steps.statuses(lab)[1]["cluster_id"]
     _add_timers(lab.operator.home / "deploy")
-    check, *applying, rollout = shown("Upgrade without Helm", steps.NEXT_IMAGE)
+    check, *applying = shown("Upgrade without Helm", steps.NEXT_IMAGE)
     require(lab.operator.type(check).strip() in lab.workers, "the check does not name the worker with two nodes")
     lab.follow("Let nodes share a machine")
     for line in applying:
         lab.operator.type(line)
-    lab.operator.type(rollout)
     lab.operator.type("kubectl rollout status deploy/raftctl")
     _wait_for_the_job(lab)
     found = {(status["cluster_id"], status["version"]) for status in steps.statuses(lab).values()}

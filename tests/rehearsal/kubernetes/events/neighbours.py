@@ -61,7 +61,7 @@ def application_token(lab: Lab) -> str:
     wait_until(lambda: status() == "200", "the token works", pause_s=3)
     lab.operator.type(revoke)
     wait_until(lambda: status() == "401", "the token is refused", pause_s=3)
-    lab.operator.type("kubectl delete pod/app secret/raft-token-shop --now")
+    lab.operator.type("kubectl delete pod/app --now")
     return "one command made a token, and one revoked it"
 
 
