@@ -31,6 +31,7 @@ LOOK_EVERY_S: Final = 0.02
 SIGN_OF_LIFE_S: Final = 15.0
 """The interval of comments when there are no events: proxies close silent connections after 30 s or
 more."""
+_SIGN_OF_LIFE: Final = b": nothing new\n\n"
 
 StatusChange = tuple[str, dict[str, Any]]
 """The kind and the data of a server-sent event."""
@@ -63,6 +64,8 @@ class EventLog:
         if self._watching is None:
             self._watching = asyncio.create_task(self._watch(), name="events")
         last_sent = self._number(last_id)
+        if last_sent == self._count:  # the headers of the reply leave only with its first piece
+            yield _SIGN_OF_LIFE
         while not self._context.stopping:
             next_change = self._next_change
             if last_sent is None or self._is_gone(last_sent):
@@ -72,7 +75,7 @@ class EventLog:
                 last_sent = self._count
                 yield b"".join(missed)
             elif not await wait_set(next_change, SIGN_OF_LIFE_S):
-                yield b": nothing new\n\n"
+                yield _SIGN_OF_LIFE
 
     def _event_id(self, number: int) -> str:
         return f"{self._process_name}-{number}"
@@ -111,8 +114,7 @@ class EventLog:
             for kind, data in differences(before, after):
                 self._count += 1
                 self._kept.append((self._count, _encode(self._event_id(self._count), kind, data)))
-            if self._kept and after != before:  # this may wake listeners without a new event; they then wait again
-                self._wake()
+                self._wake()  # only for an event, because each waking postpones a listener's sign of life
             before = after
             await asyncio.sleep(LOOK_EVERY_S)
 

@@ -113,6 +113,25 @@ async def test_a_listener_that_was_cut_off_goes_on_behind_what_it_saw(node, log)
     assert [("term", {"term": 8})] == [(kind, data) for _, kind, data in events]
 
 
+async def test_a_listener_that_missed_nothing_learns_at_once_that_it_is_connected(log, monkeypatch):
+    monkeypatch.setattr("raft_engine.management.events.SIGN_OF_LIFE_S", 1e6)
+    ((start, _, _),) = await first(log.listen(None))
+    async with asyncio.timeout(20):
+        assert await anext(log.listen(start)) == b": nothing new\n\n"
+
+
+async def test_a_busy_node_without_events_sends_signs_of_life(stream, node, monkeypatch):
+    node.raft.change(term=8)
+    await first(stream)
+    monkeypatch.setattr("raft_engine.management.events.SIGN_OF_LIFE_S", 0.5)
+    piece = asyncio.ensure_future(anext(stream))
+    for index in range(100, 2000):
+        node.raft.change(applied=log_id(index))
+        if (await asyncio.wait([piece], timeout=0.01))[0]:
+            break
+    assert piece.result() == b": nothing new\n\n"
+
+
 @pytest.mark.parametrize("last", ["another-3", "x", "", "11111111-3-99999", "11111111-3--1"])
 async def test_an_event_id_of_another_incarnation_brings_the_status(log, last):
     ((_, kind, _),) = await first(log.listen(last))
