@@ -59,6 +59,8 @@ class FirstMembers:
 
     def __post_init__(self) -> None:
         self.alarm: Alarm | None = None
+        self.members: Mapping[NodeId, NodeAddress] = {}
+        """The initial members that the settings name."""
         self.settled = asyncio.Event()
         """Set when the cluster is formed, or is found to have started without this node."""
         self.start_requested = asyncio.Event()
@@ -76,6 +78,7 @@ class FirstMembers:
         """Participate in forming a cluster with exactly these members, unless this node already
         belongs to a cluster. The member with the lowest id initiates the bootstrap.
         """
+        self.members = members
         if bootstrap_state(self._identity) is BootstrapState.STARTED or bootstrap.waits_to_join(self._identity):
             self.settled.set()
         else:

@@ -26,7 +26,8 @@ def as_fatal(error: BaseException) -> Fatal:
 
 def failure_alarm(error: Exception) -> Alarm:
     """Return the alarm of an engine that has failed."""
-    return Alarm("engine_failed", str(error), FAILURE_HINT)
+    own_hint = error.hint if isinstance(error, StorageFailed) else ""
+    return Alarm("engine_failed", str(error), own_hint or FAILURE_HINT)
 
 
 def needs_traceback(error: BaseException) -> bool:

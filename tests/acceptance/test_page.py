@@ -14,6 +14,7 @@ from tests.acceptance.cluster import CALM, Cluster, Node
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.peer_links import linked_cluster
 from tests.acceptance.rejoining import SURE, journal_says
+from tests.acceptance.test_bootstrap import bootstrap_section
 from tests.acceptance.tls_files import Files
 from tests.browser import Browser, chromium
 from tests.nginx import nginx
@@ -104,6 +105,30 @@ def test_a_node_without_its_directory_is_blank_and_not_called_silent(cluster: Cl
     assert re.findall("does not answer|start its process", text) == []
 
 
+def test_a_blank_node_links_to_the_members_of_its_settings(cluster: Cluster, browser: Browser):
+    node = cluster.followers()[0]
+    node.kill()
+    shutil.rmtree(node.data)
+    node.extra = bootstrap_section(cluster)
+    cluster.write_config(node)
+    node.start()
+    browser.open(node.url)
+    browser.shows("This node is blank")
+    assert browser.links("others") == pages_of_others(cluster, node)
+
+
+def test_a_failure_has_one_card_with_its_own_fix(cluster: Cluster, browser: Browser):
+    node = cluster.followers()[0]
+    leader = cluster.leader()
+    shutil.rmtree(node.data)
+    cluster.put("key", b"value")
+    for url in (node.url, leader.url):
+        browser.open(url)
+        assert browser.shows(f"Node {node.node_id}: engine_failed").count("moved, removed or replaced") == 1
+        commands = browser.driver.find_elements("css selector", "#alarms code")
+        assert [command.text for command in commands] == [f"raftctl rejoin-node {node.node_id}"]
+
+
 def test_the_page_of_a_rebuilt_node_lists_the_run_and_no_change_of_members(cluster: Cluster, browser: Browser):
     node = cluster.followers()[0]
     browser.open(node.url)
@@ -136,6 +161,9 @@ def test_a_removed_learner_says_so(cluster: Cluster, browser: Browser):
     text = browser.shows("This node was removed", "stop the node")
     assert re.findall(f"{VERDICTS}|learner", text) == []
     assert browser.links("others") == pages_of_others(cluster, node)
+    (printed,) = re.findall("to bring it back: raftctl (.+)", text)
+    cluster.raftctl(*printed.split(), *SURE)
+    browser.shows("3 of 3 voters up")
 
 
 def test_of_five_nodes_the_two_that_are_cut_off_give_no_verdict(make_cluster: ClusterMaker, browser: Browser):

@@ -23,6 +23,7 @@ def status(node_id: int, leader: int | None, /, **changes):
         "term": 7,
         "leader": leader,
         "version": "1.2.3",
+        "advertised": {"raft": f"127.0.0.1:{node_id}", "management": f"http://127.0.0.1:{node_id}"},
         "membership": {"committed": True, "log_id": {"term": 1, "node_id": 1, "index": 1}},
         "bootstrap_state": "started",
         "committed": {"term": 7, "node_id": 1, "index": 5000},

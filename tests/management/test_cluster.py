@@ -109,6 +109,16 @@ async def test_the_last_runs_are_listed_without_their_people_and_reasons(client)
     assert runs == [{"run": f"r{number}", "began_at": "t", "ended_at": "", "outcome": "done"} for number in range(1, 6)]
 
 
+@pytest.mark.parametrize(("command", "outcome"), [("runs resume r", "done"), ("runs abort r", "undone")])
+async def test_a_run_of_several_commands_has_the_first_start_and_the_last_result(client, command, outcome):
+    killed = {"run": "r", "command": "rejoin-node 3", "began_at": "1"}
+    later = {"run": "r", "command": command, "began_at": "2", "ended_at": "3", "outcome": "done"}
+    for key, record in (("a", killed), ("b", later)):
+        (await client.put(f"/v1/kv/raftctl/history/{key}", content=msgspec.json.encode(record))).raise_for_status()
+    runs = (await client.get("/v1/cluster")).json()["runs"]
+    assert runs == [{"run": "r", "began_at": "1", "ended_at": "3", "outcome": outcome}]
+
+
 def members(*numbers: int) -> list[FakeNode]:
     """Return nodes that ask each other."""
     nodes = {}

@@ -151,10 +151,12 @@ def test_it_shows_which_nodes_are_drained_damaged_or_excluded(browser, stub):
 @needs_browser
 def test_it_shows_the_last_scrub_and_a_copy_that_is_not_verified(browser, stub):
     stub.cluster = cluster(n2={"out_of_service": "its data directory was copied"})
-    scrub = {"finished_at": "2026-12-18T14:00:07Z", "equal": [2], "differing": [], "not_comparable": [3]}
+    scrub = {"finished_at": BEGAN, "equal": [2], "differing": [], "not_comparable": [3]}
     stub.cluster["view"]["scrub"] = scrub
     browser.open(stub.url)
-    browser.shows("follower, not verified", "At 14:00:07 its data was equal to node 2, and not comparable with node 3.")
+    browser.shows(
+        "follower, not verified", "At 2020-02-03 04:05:06 its data was equal to node 2, and not comparable with node 3."
+    )
 
 
 @needs_browser
@@ -362,6 +364,7 @@ def test_it_gives_no_verdict_while_silent_voters_may_work(browser, stub, reply, 
     browser.open(stub.url)
     text = browser.shows(f"This node cannot reach {silent}.")
     assert re.findall("NO QUORUM|voters up|not possible|recover plan|start its process|Health", text) == []
+    assert ("cannot tell whether the cluster has a quorum" in text) == (silent == "the others")
 
 
 @needs_browser
@@ -400,7 +403,9 @@ def test_a_run_is_listed_once_with_the_times_of_its_record(browser, stub):
     stub.cluster["runs"] = [run]
     browser.open(stub.url)
     assert "r1 has" not in browser.shows("run r1 began")
-    stub.cluster["runs"] = [run | {"ended_at": BEGAN.replace(":06", ":09"), "outcome": "undone"}]
+    stub.cluster["runs"] = [
+        run | {"began_at": BEGAN.replace(":06", ":08"), "ended_at": BEGAN.replace(":06", ":09"), "outcome": "undone"}
+    ]
     stub.until_shown()
     assert browser.text_of("events").splitlines() == [
         "2020-02-03 04:05:09run r1 was undone",

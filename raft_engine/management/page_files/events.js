@@ -49,14 +49,14 @@ function noteMembers(cluster, leader) {
 
 // A run has the times of its record, so it may be older than the page, or shorter than the pause between two polls.
 function noteRuns(cluster) {
-  const noteOnce = (text, time) => {
+  const noteOnce = (text, time, key = time + text) => {
     const at = new Date(time);
-    if (Number.isNaN(at.getTime()) || notedRuns.has(time + text)) return;
-    notedRuns.add(time + text);
+    if (Number.isNaN(at.getTime()) || notedRuns.has(key)) return;
+    notedRuns.add(key);
     note(text, at);
   };
   for (const { run, began_at: began, ended_at: ended, outcome } of cluster.runs ?? []) {
-    noteOnce(`run ${run} began`, began);
+    noteOnce(`run ${run} began`, began, run); // a later command may replace the run's first record
     noteOnce(`run ${run} ${Object.hasOwn(OUTCOMES, outcome) ? OUTCOMES[outcome] : `has ended with the error ${outcome}`}`, ended);
   }
 }

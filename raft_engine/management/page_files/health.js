@@ -91,7 +91,7 @@ function troublesOf(cluster, leader) {
 function alarmsIn(cluster, status) {
   const from = String(status.node_id);
   const isPlanned = (alarm) => cluster.limits.step_alarms.includes(alarm.code) && isWorkedOn(cluster, alarm.node ?? from);
-  const failures = status.fatal ? [{ code: status.fatal_code ?? "fatal", detail: status.fatal }] : [];
+  const failures = status.fatal && !status.alarms.some(({ detail }) => detail === status.fatal) ? [{ code: status.fatal_code ?? "fatal", detail: status.fatal }] : [];
   return [...failures, ...status.alarms.filter((alarm) => !isPlanned(alarm))].map((alarm) => ({ from, ...alarm }));
 }
 

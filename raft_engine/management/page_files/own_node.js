@@ -3,7 +3,7 @@
 
 // The alarms that explain a node's condition. Their hints know more than the page, such as the node's paths.
 const EXPLAINING_ALARMS = [
-  "removed", "cannot_start", "engine_failed", "not_admitted", "not_added", "data_elsewhere",
+  "cannot_start", "engine_failed", "not_admitted", "not_added", "data_elsewhere",
   "state_damaged", "state_unreadable", "state_unverified", "state_differs",
 ];
 
@@ -34,9 +34,10 @@ function conditionOf(cluster) {
   const { view: own, asked: id } = cluster;
   const doctor = [step("", "raftctl doctor")];
   const is = (label, text, more) => ({ label, text: `This node ${text}.`, className: "bad", steps: doctor, ...more });
+  const toAdd = `raftctl member add ${quoted(`${id}=${own.advertised.raft},${own.advertised.management}`)} --voter`;
   const isDropped = id in cluster.members && betterInformed(cluster).some((status) => status.state === "leader" && !(id in status.membership.nodes));
   if (hasAlarm(own, "removed") || isDropped) {
-    const steps = [step("stop the node"), step("to bring it back", "raftctl member add HOST --voter")];
+    const steps = [step("stop the node"), step("to bring it back", toAdd)];
     return is("removed", "was removed from the cluster", { steps, isOutside: true });
   }
   if (hasAlarm(own, "cannot_start")) return is("damaged", "is damaged, and its engine cannot start");
@@ -51,7 +52,7 @@ function conditionOf(cluster) {
     const steps = [
       step("if its data is in another place, correct data_dir or the mount, and restart the node"),
       step("if it was a member, and its data is gone", `raftctl rejoin-node ${id}`),
-      step("if it is to join a cluster", "raftctl member add HOST --voter"),
+      step("if it is to join a cluster", toAdd),
       step("if all nodes are new", "raftctl init"),
     ];
     return is("blank", "is blank: it has no data of a cluster", { steps, isOutside: true });
@@ -85,7 +86,7 @@ function blindSpotOf(cluster, condition) {
 
 // The cards about this node, which come before all others.
 function ownTroublesOf(cluster, condition, blindSpot) {
-  const alarms = alarmsIn(cluster, cluster.view).filter(({ code }) => code !== "recovering"); // the headline says that
+  const alarms = alarmsIn(cluster, cluster.view).filter(({ code }) => code !== "recovering" && code !== "removed"); // the condition says that
   const explains = ({ code }) => code === cluster.view.excluded || EXPLAINING_ALARMS.includes(code);
   const causes = alarms.filter(explains);
   const hasFix = causes.some((alarm) => alarm.hint_steps?.length);

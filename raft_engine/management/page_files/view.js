@@ -36,14 +36,14 @@ function scrubOf({ scrub }) {
   if (!scrub) return "";
   const groups = [[scrub.equal, "equal to"], [scrub.differing, "different from"], [scrub.not_comparable, "not comparable with"]];
   const found = groups.filter(([ids]) => ids.length).map(([ids, words]) => `${words} ${list(ids)}`);
-  return `. At ${scrub.finished_at.slice(11, 19)} its data was ${found.join(", and ") || "read without an error"}.`;
+  return `. At ${timeOf(new Date(scrub.finished_at))} its data was ${found.join(", and ") || "read without an error"}.`;
 }
 
 // Keeps the addresses of the other nodes for as long as the tab is open, because a node may lose them with its data.
 function rememberOthers(cluster) {
   const members = Object.entries(cluster.members).map(([id, member]) => [id, member.management]);
   if (!members.length && sessionStorage.getItem(OTHERS)) return;
-  const others = (members.length ? members : Object.entries(cluster.first_members ?? {})).filter(([id]) => id !== String(cluster.asked));
+  const others = (members.length ? members : Object.entries(cluster.first_members ?? {})).filter(([id, url]) => url && id !== String(cluster.asked));
   if (others.length) sessionStorage.setItem(OTHERS, JSON.stringify(others));
 }
 
@@ -76,7 +76,8 @@ function show(cluster) {
   const own = condition ?? blindSpot;
   const leader = blindSpot ? null : leaderOf(cluster);
   const checks = blindSpot ? [] : checksOf(cluster, leader);
-  const verdict = blindSpot ? { text: "It cannot tell whether the cluster has a quorum.", className: "unknown" } : verdictOf(cluster, leader, checks);
+  const unknown = blindSpot?.knowsMembers && cluster.has_quorum ? "how many voters are up" : "whether the cluster has a quorum";
+  const verdict = blindSpot ? { text: `It cannot tell ${unknown}.`, className: "unknown" } : verdictOf(cluster, leader, checks);
   const run = blindSpot ? null : runOf(cluster);
 
   setTitle([own && `node ${cluster.asked} ${own.label}`, verdict.label].filter(Boolean).join(", "));

@@ -312,7 +312,7 @@ class HealthLimits(msgspec.Struct, frozen=True):
 
 class RunResult(msgspec.Struct, frozen=True):
     """The start and the result of a runbook's run, as raftctl has recorded them. `outcome` is `unfinished`, `done`,
-    `incomplete`, or the code of raftctl's error. The times are those of the operator's machine.
+    `incomplete`, `undone`, or the code of raftctl's error. The times are those of the operator's machine.
     """
 
     run: Annotated[str, Meta(min_length=1, max_length=400)]
@@ -329,7 +329,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     In a joint configuration, the numbers describe whichever voter set tolerates fewer failures.
 
     `runs` has the last five runs in the asked node's data. `first_members` has the management addresses with which
-    the cluster was formed, if that node took part. It knows them even if its log is damaged.
+    the cluster was formed, if that node took part, or else those in its settings.
     """
 
     cluster: str

@@ -69,6 +69,7 @@ async def poll_members(node: NodeControl, skipped: Container[NodeId] = ()) -> sc
         answers[node.node_id] = msgspec.to_builtins(view, str_keys=True)
     voters = set(membership.voter_ids())
     quorum = worst_quorum(membership, answers)
+    first_members = node.member.identity.membership.nodes or node.member.forming.first.members
     return schema.Cluster(
         cluster=node.cluster,
         asked=node.node_id,
@@ -84,22 +85,23 @@ async def poll_members(node: NodeControl, skipped: Container[NodeId] = ()) -> sc
         has_quorum=0 < quorum.needed <= quorum.reachable,
         limits=LIMITS,
         runs=_last_runs(counts.records),
-        first_members={
-            node_id: node.tls.secured(address).management
-            for node_id, address in node.member.identity.membership.nodes.items()
-        },
+        first_members={node_id: node.tls.secured(address).management for node_id, address in first_members.items()},
     )
 
 
 def _last_runs(records: Iterable[Row]) -> list[schema.RunResult]:
-    """Return the last five runs in the records of commands, without the people and the reasons that those name."""
-    runs = []
+    """Return the last five runs in the records of commands, without the people and the reasons that those name.
+
+    A run that was resumed or aborted has a record for each command. It has the first one's start, and the last one's result.
+    """
+    runs: dict[str, schema.RunResult] = {}
     for _key, value, _revision in sorted(records, key=lambda row: row[2]):
         with suppress(*UNREADABLE):  # the command was no run, or raftctl has not written the key
             run = msgspec.json.decode(value, type=schema.RunResult)
             is_aborted = run.outcome == "done" and b'"command":"runs abort ' in value  # the outcome is that of the command
-            runs.append(msgspec.structs.replace(run, outcome="undone") if is_aborted else run)
-    return runs[-5:]
+            began_at = runs.pop(run.run, run).began_at
+            runs[run.run] = schema.RunResult(run.run, began_at, run.ended_at, "undone" if is_aborted else run.outcome)
+    return list(runs.values())[-5:]
 
 
 class Quorum(msgspec.Struct, frozen=True):
