@@ -21,6 +21,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol, Self, TypeVar, cast, overload
 
 from raft_engine.api.call_style import Style
+from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.calling.waiting import SECONDS_MAX, Place, deadline_after, ttl_in_ms
 from raft_engine.recipes.definition.styles import Awaited, Owner_co, Recipe, styled
 from raft_engine.recipes.shared_state import Claim, SharedState
@@ -98,7 +99,7 @@ class SharedQueue(Recipe[Owner_co]):
             wait_s: How long to wait for an item. None waits without a limit.
 
         Returns:
-            The item, or None if the queue is empty. A `take` that waits discards a None that a command has put.
+            The item, or None if the queue is empty. A None that a command has put is returned like any item.
 
         Raises:
             ForwardToLeader: The cluster does not answer, so the queue may not be empty.
@@ -107,9 +108,11 @@ class SharedQueue(Recipe[Owner_co]):
             return self._shared.queue_take(self.name)
         style = self._waiting_style("take with wait_s")
 
-        def take_oldest(_expired_token: int, _last_change: int) -> Awaitable[Any]:
+        async def take_oldest(_expired_token: int, _last_change: int) -> list[Any]:
             """Accept an offer. Without claims, every offer is (0, 0), so its numbers are not needed."""
-            return style.result(self._shared.queue_take(self.name))
+            request = Request(self._shared.raft_codec, type(self._shared).queue_take, {"name": self.name})
+            item = await style.result(self._shared.raft_client.call(request))
+            return [item] if item is not None or request.has_taken_none else []
 
         return style.run(self._next(take_oldest, deadline_after(wait_s), with_claims=False))
 
@@ -130,8 +133,9 @@ class SharedQueue(Recipe[Owner_co]):
         ttl_ms = ttl_in_ms(ttl_s)
         style = self._waiting_style("claim")
 
-        def claim(expired_token: int, last_change: int) -> Awaitable[Any]:
-            return style.result(self._shared._queue_claim(self.name, ttl_ms, expired_token, last_change))
+        async def claim(expired_token: int, last_change: int) -> list[Any]:
+            claimed = await style.result(self._shared._queue_claim(self.name, ttl_ms, expired_token, last_change))
+            return [] if claimed is None else [claimed]
 
         return cast("Claim | None", style.run(self._next(claim, deadline_after(wait_s), with_claims=True)))
 
@@ -141,8 +145,8 @@ class SharedQueue(Recipe[Owner_co]):
             raise RuntimeError(f"{what} depends on a node's clock, so a command or query cannot call it; use take()")
         return self._shared.raft_client.style
 
-    async def _next(self, accept: Callable[[int, int], Awaitable[Any]], deadline: float, *, with_claims: bool) -> Any:
-        """Pass each offer to `accept`, and return its first result that is not None. Return None at the deadline.
+    async def _next(self, accept: Callable[[int, int], Awaitable[list[Any]]], deadline: float, *, with_claims: bool) -> Any:
+        """Pass each offer to `accept`, until its list has a result, and return that result. Return None at the deadline.
 
         Args:
             with_claims: Whether expired claims are offered too.
@@ -150,23 +154,19 @@ class SharedQueue(Recipe[Owner_co]):
         watch = self._shared.raft_watch_queue(self.name, with_claims=with_claims)
         # First try without waiting.
         while (offer := await watch.now()) is not None:
-            item = await accept(*offer)
-            if item is not None:
-                return item
+            if found := await accept(*offer):
+                return found[0]
 
         # The callers of this process wait in a line, in which only the first one watches the queue.
-        style = self._shared.raft_client.style
-        line = (id(self._shared), "queue", self.name, with_claims)
-        with Place(line, style) as place:
+        with Place((id(self._shared), "queue", self.name, with_claims), self._shared.raft_client.style) as place:
             while time.monotonic() < deadline:
                 await place.until_first(deadline)
                 # Any other caller reads once at its deadline, so that an outage does not pass for an empty queue.
                 offer = await watch.next(deadline)
                 if offer is None:  # nothing has arrived yet
                     continue
-                item = await accept(*offer)
-                if item is not None:
-                    return item
+                if found := await accept(*offer):
+                    return found[0]
                 watch.forget()  # the watch reports only changes, and the next offer may look the same as this one
         return None
 

@@ -37,7 +37,7 @@ from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import ConfigError, Damaged, RaftError, Rejected, SnapshotDeferred
 from raft_engine.management.control import Application
 from raft_engine.recipes.calling.clock import RESET, TimeReset, not_ahead
-from raft_engine.recipes.calling.codec import WANTS_COLUMNS, WATCHED, Codec, ExactCall, Request, decode_any_call
+from raft_engine.recipes.calling.codec import TAKEN_NONE, WANTS_COLUMNS, WATCHED, Codec, ExactCall, Request, decode_any_call
 from raft_engine.recipes.calling.waiting import Watcher
 from raft_engine.recipes.definition.attributes import check_definition
 from raft_engine.recipes.definition.calls import (
@@ -176,6 +176,8 @@ class Replicated(ServedMachine):
     """Whether this node has applied a command before the members' programs were recorded. If so, it asks for a
     snapshot once they are recorded.
     """
+    _raft_took_none = False
+    """Whether the latest `queue_take` has removed the item None."""
     _raft_ran_other_code = False
     """Whether the application's latest command had no fingerprint, and this node has applied it with source code that no
     member ran at that point of the log. If so, this node may have computed another result than the one that the caller got.
@@ -547,10 +549,8 @@ class Replicated(ServedMachine):
         # Remember which code runs the command. That later decides whether a snapshot or the log is safer.
         if not state.is_recorded:
             self._raft_ran_before_programs = True
-        own_source_hash = state.code
-        member_source_hashes = state.programs.code
-        if own_source_hash and member_source_hashes and not method.is_built_in:
-            is_other_code = own_source_hash not in member_source_hashes.values()
+        if state.code and state.programs.code and not method.is_built_in:
+            is_other_code = state.code not in state.programs.code.values()
             self._raft_ran_other_code = is_other_code and not self._raft_replay.has_fingerprint(call)
 
         # Run the command. From version 3 on, sets are kept sorted, so that they iterate alike on every node.
@@ -643,6 +643,8 @@ async def _raise(error: Exception) -> None:
 
 def _reply_or_copy(machine: Replicated, method: Command[..., Any], result: object, *, wants_plain: bool) -> Reply | Copied:
     """Return a command's result in a `Reply`, or as a copy if it cannot be encoded."""
+    if method.name == "queue_take" and method.is_built_in and machine._raft_took_none:  # noqa: SLF001 (of this module)
+        return Reply(TAKEN_NONE)
     try:
         return Reply(encode_in_order(result) if wants_plain else machine.raft_codec.encode_result(result))
     except (TypeError, OverflowError, UnicodeError, RecursionError):
@@ -660,8 +662,7 @@ def _remember_failure(failures: dict[tuple[int, int], Failure], session: int, se
     """Add the failure of a write to `failures`, and forget the oldest one if there are too many."""
     failures[session, serial] = failure
     if len(failures) > FAILURES_MAX:
-        oldest = next(iter(failures))
-        del failures[oldest]
+        del failures[next(iter(failures))]
 
 
 def _plain_arguments(method: Command[..., Any], call: Call) -> dict[str, Any]:

@@ -363,7 +363,8 @@ class SharedState(Replicated):
 
     @command
     def queue_take(self, name: str) -> Any:
-        items = self.queues.get(name)
+        items = self.queues.get(name, [])
+        self._raft_took_none = bool(items) and items[0] is None
         item = items.pop(0) if items else None
         self._forget_if_empty(self.queues, name)
         return item
@@ -389,11 +390,9 @@ class SharedState(Replicated):
         claimed = self._raft_claim(name, token)
         if claimed is not None and claimed.changed == expired:
             self._raft_set_claim(name, token, None)
-            item = claimed.item
-            attempt = claimed.attempt + 1
+            item, attempt = claimed.item, claimed.attempt + 1
         elif self.queues.get(name):
-            item = self.queue_take(name)
-            attempt = 1
+            item, attempt = self.queue_take(name), 1
         else:
             return None
         self._raft_set_claim(name, self.index, Claimed(item, attempt, self.index, ttl_ms))

@@ -60,6 +60,24 @@ def test_a_wait_outlasts_a_long_poll_that_ends_without_an_item(shared, monkeypat
     assert "late" == jobs.take(wait_s=600)
 
 
+def test_a_take_goes_on_waiting_if_another_caller_has_got_the_none(shared, monkeypatch):
+    jobs, read, long_poll = shared.queue("jobs"), waiting.Watch.now, waiting.Watch.next
+    shared.queue_put("jobs", None)
+
+    async def lose_the_offer(watch):
+        offer = await read(watch)
+        jobs.take()
+        return offer
+
+    async def poll_after_a_put(watch, deadline):
+        jobs.put("late")
+        return await long_poll(watch, deadline)
+
+    monkeypatch.setattr(waiting.Watch, "now", lose_the_offer)
+    monkeypatch.setattr(waiting.Watch, "next", poll_after_a_put)
+    assert "late" == jobs.take(wait_s=600)
+
+
 def test_a_command_cannot_wait_for_an_item(shared):
     with pytest.raises(RuntimeError, match="wait_s"):
         shared.take_job(1)

@@ -18,6 +18,11 @@ class Orders(Shared):
         if self.queue("jobs").ack(token):
             self.counter("done").add()
 
+    @command
+    def put_all(self, items: list[int | None]) -> None:
+        for item in items:
+            self.queue("jobs").put(item)
+
 
 @pytest.fixture
 async def services(started):
@@ -35,6 +40,13 @@ async def test_each_waiting_caller_gets_one_item(shared):
     for number in range(5):
         await jobs.put(number)
     assert [*range(5)] == sorted(await taken)
+
+
+async def test_a_waiting_take_returns_a_none_that_a_command_has_put(shared):
+    await shared.put_all([None, 1, None, None, 2, 3])
+    jobs = shared.queue("jobs")
+    assert [None, 1, None] == [await jobs.take(wait_s=None) for _ in range(3)]
+    assert [None, 2] == [await jobs.take(), await jobs.take()]
 
 
 async def test_waiting_at_an_empty_queue_writes_nothing(shared, services):

@@ -134,6 +134,10 @@ class _FixedCatalog:
         return self._by_name.get(name)
 
 
+TAKEN_NONE: Final = EXACT_MAGIC + bytes.fromhex("00000004 dc0001 c0")
+"""The result of a `queue_take` whose item is None. Its frame has msgpack's longer header of an array, which tells it from the
+result for an empty queue, and which 0.9.0 decodes alike. Digests leave results out, so members need not agree on these bytes.
+"""
 _BUILT_IN_ONLY: Final = _FixedCatalog({})
 """A reader with this catalog builds the built-in types, and leaves the application's objects as `Foreign`."""
 _NO_CLASSES: Final = _FixedCatalog(dict.fromkeys(BUILT_IN))  # None in place of a class makes its name unknown
@@ -216,8 +220,7 @@ class Codec:
         # A class with several names is written under the last one, which must not be an alias. So aliases come first.
         names = [*self.state.program.reachable_classes()]
         aliases = [name for name in names if name in self.state.names.aliases]
-        own_names = [name for name in names if name not in self.state.names.aliases]
-        return _FixedCatalog({name: self.state.names.find(name) for name in (*aliases, *own_names)})
+        return _FixedCatalog({name: self.state.names.find(name) for name in (*aliases, *names)})
 
     def call(self, method: Method[..., Any], arguments: dict[str, Any], *, query_option: str = "") -> ExactCall:
         """Convert arguments to their annotations, and encode them.
@@ -352,7 +355,10 @@ class Request:
     Attributes:
         data: The encoded call.
         then: A function that converts the result before the caller gets it.
+        has_taken_none: Whether the result was `TAKEN_NONE`.
     """
+
+    has_taken_none = False
 
     def __init__(self, codec: Codec, method: Method[..., Any], arguments: dict[str, Any], query_option: str = "") -> None:
         """Encode the call.
@@ -380,5 +386,6 @@ class Request:
             raise outcome.error
         if outcome.error:
             raise self.method.error_of(outcome)
+        self.has_taken_none = outcome.value == TAKEN_NONE
         result = self._codec.decode_result(self.method, outcome.value, is_own=is_own)
         return result if self.then is None else self.then(result)
