@@ -22,8 +22,8 @@ from typing import Any, Final
 
 from raft_engine.common.system.signals import end_by_interrupt as kill_with_sigint
 
-_ASKED_TO_END: Final = frozenset({signal.SIGINT, signal.SIGTERM})
-_ALL: Final = (*_ASKED_TO_END, signal.SIGHUP, signal.SIGALRM)
+_ASKED_TO_END: Final = frozenset({signal.SIGINT, signal.SIGTERM, signal.SIGHUP})
+_ALL: Final = (*_ASKED_TO_END, signal.SIGALRM)
 _OF_LOCK_HOLDER: Final = (
     signal.SIGQUIT,
     signal.SIGUSR1,
@@ -71,8 +71,8 @@ def interrupt_on_sigterm(*, survives_hangup: bool = True) -> None:
     terminal.
     """
     _handle(signal.SIGTERM, interrupt)
-    if survives_hangup and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
-        _handle(signal.SIGHUP, _do_nothing)
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        _handle(signal.SIGHUP, _do_nothing if survives_hangup else signal.SIG_DFL)
 
 
 @contextlib.contextmanager
@@ -109,7 +109,7 @@ def end_by_interrupt() -> None:
 
 
 def interrupt(number: int, frame: FrameType | None) -> None:
-    """Handle SIGINT or SIGTERM.
+    """Handle a signal that asks the program to end.
 
     Raises:
         KeyboardInterrupt: The command is to end.
@@ -145,7 +145,7 @@ def _do_nothing(_number: int, _frame: FrameType | None) -> None:
 
 @contextlib.contextmanager
 def deferred() -> Iterator[None]:
-    """Defer SIGINT and SIGTERM inside the block.
+    """Defer SIGINT, SIGTERM and SIGHUP inside the block.
 
     Use the block for work that must not be interrupted halfway. msgspec 0.22 needs it too: an interrupt
     during the first use of a Struct crashes the interpreter. Blocking signals in one thread is not enough,

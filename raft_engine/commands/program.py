@@ -7,6 +7,7 @@ import io
 import os
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from typing import Final, NamedTuple
 
 from raft_engine import __version__
@@ -16,7 +17,7 @@ from raft_engine.commands.deployment import deployment_of
 from raft_engine.commands.exit_codes import INTERRUPTED, READER_GONE, exit_code
 from raft_engine.commands.messages import say
 from raft_engine.common.settings.deployment import working_on
-from raft_engine.common.system.signals import end_by_interrupt
+from raft_engine.common.system.signals import cleanup_on_termination, end_by_interrupt
 from raft_engine.errors import RaftError, StorageError
 
 
@@ -55,7 +56,9 @@ def run(arguments: Sequence[str] | None) -> int:
         parser.error(wrong)
     try:
         deployment = deployment_of(getattr(options, "config", None), getattr(options, "directory", None))
-        with working_on(deployment):  # inside the block, `here()` returns this deployment
+        owns_signals = is_main_program and options.run is not serve.run
+        cleanup = cleanup_on_termination() if owns_signals else nullcontext()
+        with cleanup, working_on(deployment):  # inside the block, `here()` returns this deployment
             code: int = options.run(options)
     except RaftError as error:
         return _failed(error)

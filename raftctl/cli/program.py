@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 import typer
 
 from raft_engine.common.system.last_exit_handler import call_after_exit_handlers
+from raft_engine.common.system.signals import cleanup_on_termination
 from raftctl import signals
 from raftctl.advice import Advice, see
 from raftctl.cli import completion
@@ -76,7 +77,8 @@ def _run_line(arguments: Sequence[str]) -> int:
 
 def _run_reporting_errors(current: Invocation, arguments: Sequence[str]) -> int:
     try:
-        code = _dispatch(current, arguments)
+        with cleanup_on_termination(signals.interrupt):
+            code = _dispatch(current, arguments)
         signals.ignore_all()
         sys.stdout.flush()
     except CtlError as error:

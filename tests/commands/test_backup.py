@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shutil
+import signal
+import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -19,6 +21,14 @@ from tests.commands.directories import LAST, contents, damage, entry, first_segm
 from tests.storage.data_dirs import started
 
 KEYS = {b"key3": b"new", b"key5": b"value 5", b"key6": b"value 6", b"\xff": b""}
+TERMINATED = """
+import signal
+from raft_engine.__main__ import main
+from raft_engine.lifecycle import offline_backup
+
+offline_backup._write_new_file = lambda *_: signal.raise_signal(signal.SIGTERM)
+main()
+"""
 
 
 def read(path: Path) -> tuple[dict[bytes, Row], BackupFile]:
@@ -133,3 +143,9 @@ def test_a_pipe_is_refused(directory, capsys, pipe):
     with pytest.raises(SystemExit, match="2"):
         sys.exit(main(["backup", str(directory), pipe]))
     assert "a pipe" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_terminated_backup_leaves_no_copy_of_the_data(tmp_path, directory):
+    ran = subprocess.run([sys.executable, "-c", TERMINATED, "backup", directory, tmp_path / "n1.raftbackup"], check=False)
+    assert (ran.returncode, [*tmp_path.iterdir()]) == (-signal.SIGTERM, [directory])

@@ -70,6 +70,26 @@ http.Http.send = waits
 print(run(["-e", "http://127.0.0.1:1", "status"]), "colorsys" in sys.modules)
 """
 
+EXPORTING = """
+import signal, sys
+from raftctl.commands.keys import kv_bulk
+from raftctl.__main__ import main
+
+def export(_session, _prefix, write):
+    write(b"a secret")
+    signal.raise_signal(number)
+    sys.exit("went on")
+
+def remove(file, really=kv_bulk.UnfinishedFile.remove):
+    signal.raise_signal(signal.SIGHUP)
+    really(file)
+
+number = int(sys.argv.pop())
+signal.signal(signal.SIGHUP, signal.Handlers[sys.argv.pop()])
+kv_bulk._export, kv_bulk.UnfinishedFile.remove = export, remove
+main()
+"""
+
 
 class Interrupting(msgspec.Struct):
     """Is interrupted while it is read."""
@@ -323,3 +343,21 @@ def test_a_copy_of_sigterm_does_not_interrupt_again(monkeypatch, same_within_s, 
             except KeyboardInterrupt:
                 interrupts += 1
     assert interrupts == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("number", "on_hangup", "expected"),
+    [
+        (signal.SIGTERM, "SIG_DFL", (-signal.SIGTERM, "")),
+        (signal.SIGHUP, "SIG_DFL", (-signal.SIGHUP, "")),
+        (signal.SIGHUP, "SIG_IGN", (1, "went on\n")),
+    ],
+)
+def test_a_terminated_export_leaves_no_file(tmp_path, number, on_hangup, expected):
+    target = tmp_path / "exports/keys.jsonl"
+    target.parent.mkdir()
+    line = ["-e", "http://127.0.0.1:1", "kv", "export", "--to", str(target), on_hangup, str(number)]
+    ran = subprocess.run([sys.executable, "-c", EXPORTING, *line], capture_output=True, text=True, check=False)
+    assert [*target.parent.iterdir()] == []
+    assert (ran.returncode, ran.stderr) == expected

@@ -13,6 +13,9 @@ from __future__ import annotations
 
 import os
 import signal
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from types import FrameType
 
 _hangups: list[int] = []
 
@@ -51,10 +54,46 @@ def allow_interrupts() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-def end_by_interrupt() -> None:
-    """Kill this process with SIGINT. The call returns only in PID 1 of a namespace, which has no
+@contextmanager
+def cleanup_on_termination(
+    interrupt: Callable[[int, FrameType | None], object] = signal.default_int_handler,
+) -> Iterator[None]:
+    """Let SIGTERM and SIGHUP unwind the block as Ctrl-C does, so that it removes its temporary files, and then kill the process.
+
+    A signal that is ignored, as under `nohup`, stays ignored. The block may set handlers of its own.
+
+    Args:
+        interrupt: Raises KeyboardInterrupt, or has the signal sent again later.
+    """
+    came: list[int] = []
+
+    def unwind(number: int, frame: FrameType | None) -> None:
+        try:
+            if not came:  # a further signal must not interrupt the clean-up
+                interrupt(number, frame)
+        except KeyboardInterrupt:
+            came.append(number)
+            raise
+
+    before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGHUP)}
+    for number, handler in before.items():
+        if handler not in {signal.SIG_IGN, None}:
+            with suppress(ValueError):  # not the main thread
+                signal.signal(number, unwind)
+    try:
+        yield
+    finally:
+        if came:
+            end_by_interrupt(came[0])
+        for number, handler in before.items():
+            if signal.getsignal(number) is unwind:
+                signal.signal(number, handler)
+
+
+def end_by_interrupt(number: int = signal.SIGINT) -> None:
+    """Kill this process with a signal. The call returns only in PID 1 of a namespace, which has no
     default action.
     """
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
-    os.kill(os.getpid(), signal.SIGINT)
+    signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
+    os.kill(os.getpid(), number)
