@@ -286,8 +286,8 @@ class RunFile(msgspec.Struct, frozen=True):
             return []
         resume = Command("runs resume", self.run_id)
         abort = Command("runs abort", self.run_id)
-        point_of_no_return = any(record["event"] == "no_way_back" for record in self.records)
-        return [resume] if point_of_no_return else [resume, abort]
+        has_one_direction = any(record["event"] in {"no_way_back", "undoing"} for record in self.records)
+        return [resume] if has_one_direction else [resume, abort]
 
     def check_intact(self) -> None:
         """Check that the journal is intact.

@@ -30,17 +30,18 @@ def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice
     if not file.next_commands:
         return see("runs show", file.run_id)
     resume, *abort = file.next_commands
+    words = "to finish the rollback" if file.progress.undoing else ""
     try:
         run = Run(session, runbook_of(file.began), file.progress, file.began.overrides, run_id=file.run_id)
         steps = steps_left(run.runbook, run.progress, undo=run.progress.undoing)
         failed = _refusals(run, observed, steps[0]) if steps else []
     except CtlError:
-        return either("", file.next_commands)
+        return either(words, file.next_commands)
     if failed:
-        return Advice(resume, f"{NOT_YET}: {failed[0].measured}", *(Advice("to roll it back", one) for one in abort))
+        return Advice(words, resume, f"{NOT_YET}: {failed[0].measured}", *(Advice("to roll it back", one) for one in abort))
     if _needs_no_operator(run, steps):
         resume = resume.automatic()
-    return either("", [resume, *abort])
+    return either(words, [resume, *abort])
 
 
 def _refusals(run: Run, observed: Observation, next_step: Step) -> list[Finding]:

@@ -473,9 +473,12 @@ def test_a_permission_that_a_rejoin_needs_is_not_to_be_taken_from_it(cluster, ra
     assert advised(found(raftctl)["armed"], "fix") == [resume, abort]
 
 
-def test_no_abort_is_offered_for_a_run_that_has_no_way_back(cluster, raftctl):
-    run_id = unfinished_rejoin("no_way_back")
-    assert advised(found(raftctl)["unfinished-runs"], "fix") == [f"raftctl runs resume {run_id}"]
+@pytest.mark.parametrize("events", [["no_way_back"], ["undoing"], ["undoing", "no_way_back"]])
+def test_no_abort_is_offered_for_a_run_that_has_only_one_direction(cluster, raftctl, events):
+    run_id = unfinished_rejoin(*events)
+    finding = found(raftctl)["unfinished-runs"]
+    assert advised(finding, "fix") == [f"raftctl runs resume {run_id}"]
+    assert ("rollback" in finding["fix"]) == (events[-1] == "undoing")
 
 
 def test_a_stopped_engine_is_not_asked_whether_members_are_being_changed(cluster, raftctl):

@@ -98,9 +98,7 @@ def test_of_two_runs_of_one_second_the_later_one_is_listed_first_and_old_names_a
 @pytest.mark.parametrize("line", ["rejoin-node 2 --yes --confirm demo", "drain 2 --yes", "rolling-restart --yes"])
 def test_a_refusal_names_the_run_that_did_not_end(cluster, raftctl, stuck, line):
     hint = raftctl(f"{line} -o json", code=5).error["hint"]
-    assert hint.startswith(
-        f"run {stuck} is unfinished: raftctl runs resume {stuck}; or, to roll it back: raftctl runs abort {stuck}"
-    )
+    assert hint.startswith(f"run {stuck} is unfinished: raftctl runs resume {stuck}")
 
 
 def test_a_refusal_does_not_name_a_run_of_another_cluster(cluster, raftctl):
@@ -131,7 +129,7 @@ def test_the_holder_of_the_lock_is_named_with_the_run_to_resume(cluster, raftctl
 def test_a_run_is_shown_with_what_can_be_done_next(raftctl, stuck):
     shown = raftctl("runs show", stuck)
     assert f"raftctl runs resume {stuck}" in shown.out
-    assert f"raftctl runs abort {stuck}" in shown.out
+    assert "runs abort" not in shown.out  # the rollback has begun
     assert "intact" in shown.out
     assert "undo_failed" in [record["event"] for record in raftctl(f"runs show {stuck} -o json").data["records"]]
 
@@ -182,7 +180,7 @@ def test_a_dry_run_of_going_on_with_a_copy_does_not_take_it_in(cluster, raftctl,
     raftctl(f"runs export {stuck}", "--to", str(target))
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path / "elsewhere"))
     plan = raftctl(f"runs {verb} --dry-run -o json", str(target)).data
-    assert (stuck, f"raftctl runs {verb} {stuck}" in plan["next"]) == (plan["run"], True)
+    assert (stuck, f"raftctl runs resume {stuck}" in plan["next"]) == (plan["run"], True)
     assert [] == list(read_runs())
 
 
