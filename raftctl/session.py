@@ -52,7 +52,7 @@ _ELECTIONS: Final = 10
 """The number of election timeouts that a cluster with a quorum gets to elect a leader. Votes may split more than once."""
 _WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCode.CONFIG})
 """The exit codes of errors that missing or wrong credentials may cause."""
-CREDENTIALS_HINT: Final = "pass a token with --token-file, or a certificate with --cert and --key"
+CREDENTIALS_HINT: Final = "pass a token with --token-file; a certificate (--cert and --key) counts only if no token is set"
 _UNKNOWN_CREDENTIAL: Final = Advice(
     CREDENTIALS_HINT,
     "a new token or certificate works only once `cluster apply`, or a copy by hand, has delivered the tokens file",
@@ -567,6 +567,8 @@ class Session:
 
     def _add_hint_of_credentials(self, error: CtlError) -> None:
         """Say which credentials were used, or were not, in a command that has reached no node."""
+        if error.code == "unauthorized" and self.settings.engine is not Engine.ETCD and CREDENTIALS_HINT not in error.hint:
+            error.add_hint(CREDENTIALS_HINT, first=True)  # the node's own hint is for clients such as curl
         if name := context_with_credentials(self.settings):
             error.add_hint(
                 f"with --endpoint, the credentials of context {name} are not used", f"to use them, add -c {name}", first=True

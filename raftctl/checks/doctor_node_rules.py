@@ -48,6 +48,7 @@ from raftctl.cluster.sites import site_among, site_of
 from raftctl.cluster.states import Flow, Role
 from raftctl.config.endpoint_url import ENDPOINT_HINT, host_and_port
 from raftctl.errors import IS_IT_THERE
+from raftctl.session import CREDENTIALS_HINT
 from raftctl.text import human_bytes, human_ms, node_list
 
 ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000
@@ -62,7 +63,7 @@ _OF_INCARNATION: Final = frozenset({"node_reverted", "not_admitted", "not_added"
 directory.
 """
 _FOR_ERROR: Final[Mapping[str, Hint]] = {
-    "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
+    "forbidden": f"use credentials with a higher role; {CREDENTIALS_HINT}",
 }
 _GENERAL_HINTS: Final = (Advice(), Advice(IS_IT_THERE), Advice(ENDPOINT_HINT))
 """The hints of errors that say nothing about why a node is silent."""
@@ -89,7 +90,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.WARN, evidence, "use a longer --timeout", node=node.node_id)
         elif node.error.code == "unauthorized":
             deliver = to_deliver(facts, "copy the tokens file that lists your credential to this node", "security.tokens")
-            fix = Advice("pass --token-file FILE, or --cert FILE --key FILE", deliver.under("if you already pass one"))
+            fix = Advice(CREDENTIALS_HINT, deliver.under("if you already pass one"))
             yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id)
         elif node.error.code in _FOR_ERROR:
             yield Diagnosis(Severity.BAD, evidence, _FOR_ERROR[node.error.code], node=node.node_id)

@@ -9,7 +9,8 @@ import pytest
 from raftctl.advice import Command
 from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.output.render import Output
-from tests.raftctl.fake_cluster import url
+from tests.messages import mentions
+from tests.raftctl.fake_cluster import problem, url
 
 ELSEWHERE = 'current-context = "other"\n[contexts.other]\nendpoints = ["http://127.0.0.1:1"]\n'
 TRANSFER = "trigger transfer-leader --to 2 -o json"
@@ -108,3 +109,12 @@ def test_an_invalid_endpoint_gets_no_purge_of_the_current_context(raftctl, monke
     assert "RAFTCTL_ENDPOINT" in error
     assert "--yes" not in error
     assert "plum" not in error
+
+
+@pytest.mark.parametrize("line", ["kv get a", "status", "doctor"])
+def test_advice_on_credentials_names_options_and_says_that_a_token_hides_a_certificate(cluster, raftctl, line):
+    refusal = problem(401, "unauthorized", hint="send it as: Authorization: Bearer TOKEN")
+    for path in ("/v1/status", "/v1/kv/a"):
+        cluster.answers(path, *[refusal] * 9, method="GET")
+    ended = raftctl(line, code=12)
+    assert mentions(" ".join((ended.out + ended.err).split()), "--token-file", "only if no token is set")
