@@ -1,8 +1,8 @@
 """Records which threads are using a disk, so that an engine can tell when one of them hangs.
 
 A commit of the database may take many seconds on a healthy disk, above all on a busy machine. So a
-call counts as waiting only while its thread uses almost no CPU time, and completes no write. SQLite
-writes between its syncs, so several slow syncs do not add up to one wait. Writes of the log are not
+call counts as waiting only while its thread uses almost no CPU time, and completes no read or write. So the
+many reads of a commit with a cold cache, or several slow syncs, do not add up to one wait. Writes of the log are not
 recorded, because the core measures them at no cost (`core/stalling.py`).
 """
 
@@ -17,8 +17,8 @@ from typing import Any, Final
 
 PROGRESS_S: Final = 0.03
 """A thread has made progress when it has used this much CPU time: 1 % of the default stall timeout."""
-WRITES_EVERY_MS: Final = 250.0
-"""How often the writes of a waiting thread are counted. Counting releases the GIL, so it is not done at each tick."""
+COUNT_EVERY_MS: Final = 250.0
+"""How often the reads and writes of a waiting thread are counted. That releases the GIL, so it is not done at each tick."""
 _JUST_PROGRESSED: Final = float("-inf")
 """A CPU time so long ago that the next tick finds progress, whatever the thread's clock says."""
 _calls: Final[set[DiskCall]] = set()
@@ -32,8 +32,8 @@ class DiskCall:
     The engine calls `waited_ms` from its event loop at each tick. That looks for two signs of progress:
 
     - The thread has used `PROGRESS_S` of CPU time, or has called `note_progress`. Its wait begins again at zero.
-    - The thread has completed a write between two counts. Its wait then begins at the earlier count, because
-      the moment of the write is unknown. With counts after 500 and 750 ms, a wait of 250 ms remains.
+    - The thread has completed a read or a write between two counts. Its wait then begins at the earlier count,
+      because the exact moment is unknown. With counts after 500 and 750 ms, a wait of 250 ms remains.
 
     Args:
         path: The file or directory, or None for the log output, which all engines of the process share.
@@ -44,8 +44,8 @@ class DiskCall:
         self._thread = threading.get_native_id()
         self._cpu_at_progress_s = _JUST_PROGRESSED
         self._waited_ms = 0.0
-        self._writes: int | None = None
-        """The thread's number of completed writes when they were last counted."""
+        self._completed: int | None = None
+        """The thread's number of completed reads and writes when they were last counted."""
         self._waited_at_count_ms = 0.0
 
     def __enter__(self) -> None:
@@ -68,22 +68,22 @@ class DiskCall:
             cpu_s = _cpu_s_of(self._thread)
             if cpu_s >= self._cpu_at_progress_s + PROGRESS_S:
                 self._restart_wait(cpu_s)
-        if self._waited_ms >= self._waited_at_count_ms + WRITES_EVERY_MS:
-            self._shorten_wait_if_written()
+        if self._waited_ms >= self._waited_at_count_ms + COUNT_EVERY_MS:
+            self._shorten_wait_if_served()
         return self._waited_ms
 
     def _restart_wait(self, cpu_s: float) -> None:
         self._cpu_at_progress_s = cpu_s
         self._waited_ms = 0.0
-        self._writes = None
+        self._completed = None
         self._waited_at_count_ms = 0.0
 
-    def _shorten_wait_if_written(self) -> None:
-        """Count the thread's writes. If it has written since the last count, let its wait begin at that count."""
-        writes = _writes_of(self._thread)
-        if writes is not None and self._writes is not None and writes > self._writes:
+    def _shorten_wait_if_served(self) -> None:
+        """Let the thread's wait begin at the last count, if it has read or written since."""
+        completed = _reads_and_writes_of(self._thread)
+        if completed is not None and self._completed is not None and completed > self._completed:
             self._waited_ms -= self._waited_at_count_ms
-        self._writes = writes
+        self._completed = completed
         self._waited_at_count_ms = self._waited_ms
 
 
@@ -93,11 +93,11 @@ def _cpu_s_of(thread: int) -> float:
     return time.clock_gettime(~thread << 3 | 6)
 
 
-def _writes_of(thread: int) -> int | None:
-    """Return how many writes a thread has completed, or None if the system does not say. Source: proc_pid_io(5)."""
+def _reads_and_writes_of(thread: int) -> int | None:
+    """Return how many reads and writes a thread has completed, or None if that is unknown. Source: proc_pid_io(5)."""
     try:
         words = Path(f"/proc/self/task/{thread}/io").read_bytes().split()
-        return int(words[words.index(b"syscw:") + 1])
+        return sum(int(words[words.index(name) + 1]) for name in (b"syscr:", b"syscw:"))
     except (OSError, ValueError):
         return None
 
