@@ -28,6 +28,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
@@ -49,6 +50,7 @@ from raft_engine.kv.sqlite.connections import (
     raise_translated,
     require_checksums,
 )
+from raft_engine.kv.sqlite.file_hooks import DATABASE_FILE, LOG_FILE, can_hook, hooked_syncs
 from raft_engine.kv.sqlite.read_ahead import BackwardReadAhead
 from raft_engine.kv.sqlite.row_checks import quoted
 from raft_engine.kv.sqlite.tables import (
@@ -74,7 +76,7 @@ from raft_engine.kv.sqlite.wal_owner import require_own_log, tag_for_commits, wr
 from raft_engine.kv.sqlite.write_ahead_log import WriteAheadLog
 from raft_engine.kv.views import Item, Remembered
 from raft_engine.storage.files import Files, disk_errors
-from raft_engine.storage.gradual_write import write_gradually
+from raft_engine.storage.gradual_write import write_before_sync, write_gradually
 from raft_engine.storage.spare_descriptors import SPARES
 from raft_engine.types.log_id import LogId
 
@@ -99,6 +101,8 @@ _CLOSED_DESCRIPTOR: Final = -1
 _PAGES_PER_STEP: Final = 1024
 _REUSED_WAL_BYTES: Final = 4 * 1024 * 1024
 """A write-ahead log of this size is not truncated after a commit."""
+_LONG_WAL_BYTES: Final = 32 * 1024 * 1024
+"""The checkpoint of a longer write-ahead log passes both files to the disk in steps."""
 _CHECKPOINT_TRIES: Final = 10
 _CHECKPOINT_RETRY_S: Final = 0.003
 """The pause before a checkpoint is retried. It is long enough for the read of one key, or of one
@@ -366,7 +370,7 @@ class Database:
         with self._reader.lock:
             pass
         self._writer.set_busy_timeout(0)
-        with self.wal.verifying_checkpoint(self._writer):
+        with self._short_syncs(), self.wal.verifying_checkpoint(self._writer):
             _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
         self._writer.set_busy_timeout(BUSY_MS)
         self._checkpointed_bytes = math.ceil(self.file_size() / self._page_bytes) * self._page_bytes
@@ -377,6 +381,15 @@ class Database:
             self.wal.hold(frames, moved)
         return is_complete
 
+    @contextmanager
+    def _short_syncs(self) -> Iterator[None]:
+        """Leave little to write for the syncs of the checkpoint in a `with` block (`gradual_write.py`)."""
+        with ExitStack() as hooks:
+            if self.wal.size() > _LONG_WAL_BYTES and can_hook():
+                for file, descriptor in ((LOG_FILE, self.wal.descriptor), (DATABASE_FILE, self._descriptor)):
+                    hooks.enter_context(hooked_syncs(self._writer, partial(write_before_sync, descriptor), of=file))
+            yield
+
     def sync(self) -> int:
         """Make every commit durable, and return the size of the file.
 
@@ -386,6 +399,7 @@ class Database:
             StorageFailed, Damaged: The commits may be lost.
         """
         with disk_errors("syncing the state machine", self.path):
+            write_before_sync(self.wal.descriptor)
             self._files.fsync(self.wal.descriptor)
             self._files.fsync_dir(self.path.parent)
             self.try_empty_wal()

@@ -13,7 +13,7 @@ from typing import Final
 import apsw
 
 from raft_engine.common.system.durable import blocks_read
-from raft_engine.kv.sqlite.read_hook import DATABASE_FILE, can_hook_reads, hooked_reads, prefetcher
+from raft_engine.kv.sqlite.file_hooks import DATABASE_FILE, can_hook, hooked_reads, prefetcher
 
 PART_BYTES: Final = 480 * 1024
 """This must not be a power of two, because the checksum VFS would take such a read for one damaged page."""
@@ -42,7 +42,7 @@ class BackwardReadAhead:
 
     def begin_step(self) -> None:
         self._hook.close()
-        if blocks_read() - self._blocks_read_before >= _UNCACHED_FROM_BLOCKS and can_hook_reads():
+        if blocks_read() - self._blocks_read_before >= _UNCACHED_FROM_BLOCKS and can_hook():
             self._hook.enter_context(hooked_reads(self._connection, self._fetch_before, once=True, of=DATABASE_FILE))
 
     def close(self) -> None:

@@ -5,7 +5,7 @@ SQLite checks the frames of the write-ahead log at a start, but not when it read
 the database file, where an altered page would get a valid checksum. So every commit is moved at once. If a
 view prevents that, the frames are held back, and two kinds of CRC are kept in memory:
 
-- Each page has a CRC. With it, a read of a key (`verifying_vfs`) and a commit (`read_hook`) verify the
+- Each page has a CRC. With it, a read of a key (`verifying_vfs`) and a commit (`file_hooks`) verify the
   frames that they use.
 - A running CRC covers all held-back frames. With it, a checkpoint verifies the frames that it may move, a sync
   verifies those that it has made durable, and a scan verifies at its end those that it may have read.
@@ -32,7 +32,7 @@ from zlib import crc32
 import apsw
 
 from raft_engine.kv.sqlite.connections import damaged_database
-from raft_engine.kv.sqlite.read_hook import can_hook_reads, hooked_reads
+from raft_engine.kv.sqlite.file_hooks import can_hook, hooked_reads
 from raft_engine.storage.files import Files
 
 HEADER_BYTES: Final = 32
@@ -132,7 +132,7 @@ class WriteAheadLog:
         Raises:
             Damaged: A frame is altered, so the transaction must not be committed.
         """
-        if self.held_back.size and can_hook_reads():
+        if self.held_back.size and can_hook():
             with hooked_reads(writer, self._require_intact):
                 yield
         else:
@@ -154,7 +154,7 @@ class WriteAheadLog:
             self._require_intact(first_page, offset)
             self.verify(self.held_back, after=self._moved)
 
-        if self.held_back.size and can_hook_reads():
+        if self.held_back.size and can_hook():
             with hooked_reads(writer, verify_unmoved, once=True):
                 yield
         else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import count
 from types import SimpleNamespace
@@ -96,6 +97,45 @@ def test_a_failed_step_counts_as_a_failed_sync(store, monkeypatch, number):
         store.flush()
     assert not raised.value.may_pass
     assert store.applied().index < 1
+
+
+@pytest.fixture
+def held_back(store, monkeypatch):
+    """A database whose write-ahead log has `LARGE`, which counts as long, and has just been released by a view."""
+    database = store._writer.now.database
+    with closing(database.pinned()):
+        store.apply(LARGE)
+        store.flush()
+    monkeypatch.setattr("raft_engine.kv.sqlite.database._LONG_WAL_BYTES", STEP_BYTES)
+    monkeypatch.setattr(gradual_write, "LARGE_STEP_BYTES", 4 * STEP_BYTES)
+    assert database.wal.held_back.size > 10 * STEP_BYTES
+    return database
+
+
+def checkpoint(database):
+    with ThreadPoolExecutor(1) as thread:  # the main thread may use no hook
+        return thread.submit(database.try_empty_wal).result()
+
+
+@pytest.mark.slow
+def test_the_checkpoint_after_a_long_read_writes_both_files_in_steps(held_back, monkeypatch):
+    steps = []
+    monkeypatch.setattr(gradual_write, "write_behind", lambda descriptor, end: steps.append((descriptor, end // STEP_BYTES)))
+    assert checkpoint(held_back)
+    assert steps == [(file, end) for file in (held_back.wal.descriptor, held_back._descriptor) for end in (4, 8)]
+
+
+@pytest.mark.slow
+def test_a_failed_step_of_a_checkpoint_keeps_the_write_ahead_log(held_back, monkeypatch):
+    def fail_on_database(descriptor, _end):
+        if descriptor == held_back._descriptor:
+            raise OSError(errno.ENOSPC, "the disk refuses")
+
+    monkeypatch.setattr(gradual_write, "write_behind", fail_on_database)
+    with pytest.raises(StorageFailed, match="ENOSPC") as raised:
+        checkpoint(held_back)
+    assert not raised.value.may_pass
+    assert held_back.wal.size() > 10 * STEP_BYTES
 
 
 @pytest.mark.slow

@@ -46,7 +46,7 @@ def database(tmp_path):
 @pytest.fixture(params=["hook", "no hook"])
 def with_and_without_hook(request, monkeypatch):
     if request.param == "no hook":
-        monkeypatch.setattr(write_ahead_log, "can_hook_reads", lambda: False)
+        monkeypatch.setattr(write_ahead_log, "can_hook", lambda: False)
 
 
 def in_writing_thread(call, *arguments):

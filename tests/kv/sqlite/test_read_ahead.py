@@ -12,8 +12,8 @@ from raft_engine.common.system.pacer import ReadPacer
 from raft_engine.errors import Damaged
 from raft_engine.kv.sqlite import database, read_ahead
 from raft_engine.kv.sqlite.database import Database, Pinned
+from raft_engine.kv.sqlite.file_hooks import DATABASE_FILE, hooked_reads
 from raft_engine.kv.sqlite.read_ahead import PART_BYTES
-from raft_engine.kv.sqlite.read_hook import DATABASE_FILE, hooked_reads
 from raft_engine.kv.sqlite.tables import Window
 from raft_engine.types.log_id import LogId
 

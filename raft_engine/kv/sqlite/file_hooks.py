@@ -1,7 +1,7 @@
-"""Shows a function each read that one connection makes from one of its files, before SQLite uses the bytes.
+"""Calls a function after each read, or before each sync, that one connection makes on one of its files.
 
 A VFS in Python (`verifying_vfs.py`) would make the writing thread wait for the GIL at every read and write of
-every file. This hook replaces only the method `xRead` of that file, and only for the duration of a `with` block.
+every file. A hook replaces only one method of one file, and only for the duration of a `with` block.
 It relies on two structures of SQLite's public interface, whose layout is fixed.
 
 Source: sqlite.org/c3ref/file.html, io_methods.html, c_fcntl_begin_atomic_write.html (the two file controls below).
@@ -12,9 +12,9 @@ from __future__ import annotations
 import ctypes
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import cache
-from typing import Final
+from typing import Any, Final
 
 import apsw
 
@@ -22,6 +22,8 @@ LOG_FILE: Final = apsw.SQLITE_FCNTL_JOURNAL_POINTER
 DATABASE_FILE: Final = apsw.SQLITE_FCNTL_FILE_POINTER
 _Read: Final = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int64)
 """The type of `xRead(file, buffer, amount, offset)`. A call of such a function releases the GIL."""
+_Sync: Final = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_int)
+"""The type of `xSync(file, flags)`."""
 
 
 class _Methods(ctypes.Structure):
@@ -31,7 +33,10 @@ class _Methods(ctypes.Structure):
         ("version", ctypes.c_int),
         ("close", ctypes.c_void_p),
         ("read", ctypes.c_void_p),
-        ("others", ctypes.c_void_p * 10),
+        ("write", ctypes.c_void_p),
+        ("truncate", ctypes.c_void_p),
+        ("sync", ctypes.c_void_p),
+        ("others", ctypes.c_void_p * 7),
         ("of_version_2", ctypes.c_void_p * 4),
         ("of_version_3", ctypes.c_void_p * 2),
     )
@@ -43,8 +48,8 @@ class _File(ctypes.Structure):
     _fields_ = (("methods", ctypes.c_void_p),)
 
 
-def can_hook_reads() -> bool:
-    """Return whether the calling thread may use `hooked_reads`.
+def can_hook() -> bool:
+    """Return whether the calling thread may use a hook.
 
     The main thread may not. A signal's handler could raise an exception as the hook is entered, and SQLite
     would then get an undefined result.
@@ -61,10 +66,9 @@ def _are_callbacks_allowed() -> bool:
     return True
 
 
-@contextmanager
 def hooked_reads(
     connection: apsw.Connection, check: Callable[[bytes, int], None], *, once: bool = False, of: int = LOG_FILE
-) -> Iterator[None]:
+) -> AbstractContextManager[None]:
     """Call `check` with the bytes and the offset of each read from a file, or with `once` only of the first read.
 
     If `check` raises an error, the read fails, and the `with` block raises that error. The connection must have
@@ -72,24 +76,47 @@ def hooked_reads(
     """
     file = _file_of(connection, of)
     original_methods = file.methods
-    methods = _copy_methods(file)
-    original_read = _Read(methods.read)
-    errors: list[BaseException] = []
+    original_read = _Read(_copy_methods(file).read)
 
     def read(handle: int, buffer: int, amount: int, offset: int) -> int:
+        code: int = original_read(handle, buffer, amount, offset)
+        if code in {apsw.SQLITE_OK, apsw.SQLITE_IOERR_SHORT_READ}:  # a short read is padded with zeros
+            check(ctypes.string_at(buffer, amount), offset)
+            if once:
+                file.methods = original_methods
+        return code
+
+    return _replaced(file, "read", _Read, read)
+
+
+def hooked_syncs(connection: apsw.Connection, prepare: Callable[[], None], *, of: int) -> AbstractContextManager[None]:
+    """Call `prepare` before each sync of a file. Errors and conditions are as for `hooked_reads`."""
+    file = _file_of(connection, of)
+    original_sync = _Sync(_copy_methods(file).sync)
+
+    def sync(handle: int, flags: int) -> int:
+        prepare()
+        return int(original_sync(handle, flags))
+
+    return _replaced(file, "sync", _Sync, sync)
+
+
+@contextmanager
+def _replaced(file: _File, name: str, prototype: Callable[..., Any], method: Callable[..., int]) -> Iterator[None]:
+    """Replace a method of the file during a `with` block, which raises the first error of the replacement."""
+    errors: list[BaseException] = []
+
+    def call(*arguments: int) -> int:
         try:
-            code: int = original_read(handle, buffer, amount, offset)
-            if code in {apsw.SQLITE_OK, apsw.SQLITE_IOERR_SHORT_READ}:  # a short read is padded with zeros
-                check(ctypes.string_at(buffer, amount), offset)
-                if once:
-                    file.methods = original_methods
+            return method(*arguments)
         except BaseException as error:  # noqa: BLE001 (it cannot pass through SQLite, and is raised below)
             errors.append(error)
             return apsw.SQLITE_IOERR_DATA
-        return code
 
-    callback = _Read(read)  # this reference keeps the callback alive
-    methods.read = ctypes.cast(callback, ctypes.c_void_p).value
+    original_methods = file.methods
+    methods = _copy_methods(file)
+    callback = prototype(call)  # this reference keeps the callback alive
+    setattr(methods, name, ctypes.cast(callback, ctypes.c_void_p).value)
     file.methods = ctypes.addressof(methods)
     try:
         yield
