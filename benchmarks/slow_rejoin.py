@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
@@ -20,12 +21,13 @@ from load import SaturatingWriter, SteadyWriter
 from operations import Cluster, Session, Size, size_of
 from operators import OperatedEtcd, OperatedOurs, until
 from rejoin_rows import COMPARED, P99
-from rejoin_watch import watch_rejoin
 from rows import Options, Row
 from systems import TLS_EVERYWHERE, WORK, BenchError, installed_build, newest_etcd
 
 CONTROLLER: Final = Path("/sys/fs/cgroup/blkio")
 LIMITS: Final = {"read_iops": 3000, "read_bps": 125_000_000, "write_bps": 125_000_000}
+READ_AHEAD_KB: Final = 128
+"""Linux's usual value. That of a loop device is twenty times as high."""
 STEADY_PER_S: Final = 50
 ON_SLOW_DISKS: Final = ", on slow disks at full load"
 
@@ -70,8 +72,10 @@ def _round(cluster: Cluster, size: Size) -> tuple[float, float, int]:
         SaturatingWriter(cluster, *size) as saturating,
         SteadyWriter(cluster, STEADY_PER_S, *size) as steady,
     ):
-        seen = watch_rejoin(cluster)
-    return seen.until_compared_ms, steady.p99_ms, cluster.term() - term + saturating.failures + steady.failures
+        begun = time.perf_counter()
+        cluster.rejoin(cluster.follower())
+        duration_ms = 1000 * (time.perf_counter() - begun)
+    return duration_ms, steady.p99_ms, cluster.term() - term + saturating.failures + steady.failures
 
 
 @contextmanager
@@ -117,9 +121,12 @@ def _slow_volumes(size: Size) -> Iterator[None]:
             stack.callback(volume.rmdir)
             run_as_root("mount", "-o", "loop,discard", image, volume)
             stack.callback(subprocess.run, ["umount", volume], check=False)
-            device = volume.stat().st_dev
+            device = f"{os.major(volume.stat().st_dev)}:{os.minor(volume.stat().st_dev)}"
+            read_ahead = Path("/sys/dev/block", device, "queue/read_ahead_kb")
+            stack.callback(read_ahead.write_text, read_ahead.read_text())
+            read_ahead.write_text(str(READ_AHEAD_KB))
             for name, limit in LIMITS.items():
-                (_group() / f"blkio.throttle.{name}_device").write_text(f"{os.major(device)}:{os.minor(device)} {limit}")
+                (_group() / f"blkio.throttle.{name}_device").write_text(f"{device} {limit}")
         yield
 
 
