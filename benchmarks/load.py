@@ -204,7 +204,7 @@ class SteadyWriter:
     """
 
     CONNECTIONS = 16
-    GIVES_UP_S = 60
+    GIVES_UP_S = 300
 
     def __init__(self, system: System, per_s: float, keys: int, value_bytes: int) -> None:
         self._system, self._per_s, self._keys, self._value_bytes = system, per_s, keys, value_bytes

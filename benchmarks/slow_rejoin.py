@@ -19,7 +19,7 @@ from typing import Final
 from frozen_disk import run_as_root
 from load import SaturatingWriter, SteadyWriter
 from operations import Cluster, Session, Size, size_of
-from operators import OperatedEtcd, OperatedOurs, until
+from operators import WITHIN_S, OperatedEtcd, OperatedOurs, until
 from rejoin_rows import COMPARED, P99
 from rows import Options, Row
 from systems import TLS_EVERYWHERE, WORK, BenchError, installed_build, newest_etcd
@@ -142,6 +142,10 @@ class _Ours(OperatedOurs):
 
 
 class _Etcd(OperatedEtcd):
+    def leader(self, within_s: float = WITHIN_S) -> int:
+        """Wait longer than usual, because a member answers no request for its status while a commit waits for the disk."""
+        return super().leader(within_s)
+
     def data_directory(self, number: int) -> Path:
         return _volume(number) / "data"
 
