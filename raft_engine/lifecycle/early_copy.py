@@ -47,6 +47,8 @@ from raft_engine.types.ids import PeerId
 LEASE_S = 120.0
 """How long a copy is kept after the last request for it, or after the start of the wiped node."""
 WATCH_EVERY_S = 0.5
+BLOCK_BYTES: Final = 2 * 1024 * 1024
+"""Both sides use their disks in blocks of this size. The parts may be far smaller, and each turn of a thread waits for the GIL."""
 APPLIED_WITHIN_S: Final = 10.0
 """How long the leader waits until it has applied the mark that a request names."""
 
@@ -179,7 +181,6 @@ class EarlyCopy:
             _require_own_algorithm(reply.algorithm)
             size_bytes = reply.size_bytes
             self._progress = replace(self._progress, size_bytes=size_bytes)
-            await self._disk.call(partial(self._file.begin, size_bytes))
             await self._store_parts(stream, size_bytes)
         # The read-back then reuses the memory of the old database. Fresh memory is slow on some virtual machines.
         with suppress(RaftError):  # the store is damaged
@@ -189,15 +190,29 @@ class EarlyCopy:
         logger.info("an early copy of the leader's data up to entry %d is ready (%d bytes)", index, size_bytes)
 
     async def _store_parts(self, stream: CopyStream, size_bytes: int) -> None:
+        """Store the file in blocks. Each block arrives while the previous one is written."""
+        writing = self._disk.call(partial(self._file.begin, size_bytes))
         missing_bytes = size_bytes
         while missing_bytes > 0:
-            part = await stream.receive()
-            if not 0 < len(part) <= missing_bytes:
+            block = await self._receive_block(stream, missing_bytes)
+            await writing
+            writing = self._disk.call(partial(self._file.append, block, size_bytes))
+            missing_bytes -= len(block)
+        await writing
+
+    async def _receive_block(self, stream: CopyStream, missing_bytes: int) -> bytes:
+        """Join the next parts. A block is smaller at a low rate, so that the progress shows."""
+        parts = []
+        received_bytes = 0
+        until = time.monotonic() + WATCH_EVERY_S
+        while received_bytes < min(missing_bytes, BLOCK_BYTES) and (not parts or time.monotonic() < until):
+            parts.append(await stream.receive())
+            received_bytes += len(parts[-1])
+            if not parts[-1] or received_bytes > missing_bytes:
                 raise TransportError("the leader has sent a part that does not fit its file")
             self._check_lease()
-            stream.send()  # the next part travels while this one is written
-            await self._disk.call(partial(self._file.append, part, size_bytes))
-            missing_bytes -= len(part)
+            stream.send()
+        return b"".join(parts)
 
 
 async def send_copy(member: Member, store: KeyValueStore, hello: CopyHello, stream: CopyStream) -> None:
@@ -252,12 +267,15 @@ async def _send_file(member: Member, held: HeldDatabase, stream: CopyStream) -> 
     pace = Pace(member.config, yields_to_clients=False, is_encrypted=member.tls.loaded is not None)
     offset = 0
     parts_in_flight = 0
+    block = memoryview(b"")
     while offset < size_bytes or parts_in_flight:
         part_bytes, window = pace.next_window()
         while offset < size_bytes and parts_in_flight < window:
-            part = await in_thread(held.read_unchecked, offset, min(part_bytes, size_bytes - offset))
-            if not part:
+            if not block:
+                block = memoryview(await in_thread(held.read_unchecked, offset, min(BLOCK_BYTES, size_bytes - offset)))
+            if not block:
                 raise StorageError("the database file is shorter than it was", path=str(held.database.path))
+            part, block = block[:part_bytes], block[part_bytes:]
             pace.send_when_due(len(part), partial(stream.send, part))
             offset += len(part)
             parts_in_flight += 1

@@ -94,7 +94,7 @@ class CopyStream:
     def answer(self, reply: CopyReply | Refused) -> None:
         self._connection.send(encode_handshake(reply))
 
-    def send(self, data: bytes = b"") -> None:
+    def send(self, data: bytes | memoryview = b"") -> None:
         """Send a part of the file or, without data, the acknowledgement of a part."""
         self._connection.send_now(LENGTH.pack(LENGTH.size + len(data)) + data)
 
