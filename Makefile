@@ -178,7 +178,7 @@ pictures: $(TOOLS) ## Take the pictures of docs/images again, from a local clust
 	@$(BIN)/python -m scripts.generate
 
 pins: $(TOOLS) ## Write constraints.txt again after a change of dependencies; UPGRADE=1 takes the newest versions
-	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make pins" \
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.15 --no-annotate --custom-compile-command "make pins" \
 		$(if $(UPGRADE),--upgrade) --group dev --group docs --group mutation --group release --output-file constraints.txt pyproject.toml
 
 simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
