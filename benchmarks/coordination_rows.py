@@ -18,15 +18,13 @@ from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from itertools import islice, product
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from coordination_clients import WAIT_S, Change, Client, client_of
 from coordination_memory import growth_mib
 from load import Load, h2load, longest_gap_ms, wrk
 from rows import Group, Options, Row, alone, trees_since, turns
 from systems import BenchError, Etcd, Ours, System, installed_build, newest_etcd
-
-T = TypeVar("T")
 
 PREFIX: Final = "coordination: "
 WITHIN_S: Final = 900
@@ -170,7 +168,7 @@ def _running(options: Options) -> Iterator[dict[str, System]]:
         yield {name: stack.enter_context(system) for name, system in _clusters(options).items()}
 
 
-def finish(measurement: Coroutine[Any, Any, T]) -> T:
+def finish[T](measurement: Coroutine[Any, Any, T]) -> T:
     """Run a measurement on an event loop of its own."""
     try:
         return asyncio.run(asyncio.wait_for(measurement, WITHIN_S))

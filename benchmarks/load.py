@@ -258,7 +258,7 @@ class SteadyWriter:
         try:
             async with asyncio.timeout(self.GIVES_UP_S):
                 return (await ask(reader, writer, request))[0] == 200
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return False
 
 
@@ -339,7 +339,7 @@ class _Probe:
                 self.gap.in_time += time.perf_counter() - begun <= HANGS_S
             else:
                 self.gap.failed += 1
-        except (OSError, EOFError, ValueError):
+        except OSError, EOFError, ValueError:
             self.gap.failed += 1
         if time.perf_counter() - begun > HANGS_S:
             self.gap.hung += 1

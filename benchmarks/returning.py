@@ -100,7 +100,7 @@ class _Crowd:
                 self.gap.failed += 1
             except TimeoutError:
                 self.gap.hung += 1
-            except (OSError, EOFError, ValueError):
+            except OSError, EOFError, ValueError:
                 self.gap.failed += 1
             position = (position + 1) % len(self._ports)
             await asyncio.sleep(pause_s)

@@ -219,7 +219,7 @@ class Client:
             connection.request(method, path, body=body, headers=headers)
             answer = connection.getresponse()
             return Reply(answer.status, answer.read(), answer.getheader("ETag"))
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             connection.close()
             del self._connections[address]
             return Reply(0)

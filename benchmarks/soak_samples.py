@@ -75,7 +75,7 @@ def look(pid: int, directory: Path, at_s: float) -> Sample | None:
         open_files = sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
         times = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         rss_mib = int(fields["VmRSS"].split()[0]) / 1024
-    except (OSError, KeyError):  # it has ended, or is a zombie without memory
+    except OSError, KeyError:  # it has ended, or is a zombie without memory
         return None
     cpu_s = (int(times[11]) + int(times[12])) / os.sysconf("SC_CLK_TCK")
     return Sample(pid, at_s, rss_mib, open_files, int(fields["Threads"]), disk_bytes(directory) / MIB, cpu_s)

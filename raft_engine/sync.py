@@ -17,7 +17,8 @@ from pathlib import Path
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.config import Config
 from raft_engine.recipes.client.endpoints import Access
-from raft_engine.recipes.client.remote import Machine, connected
+from raft_engine.recipes.client.remote import connected
+from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.watching import watch
 from raft_engine.server.node_config import SCRUB_INTERVAL_S
 from raft_engine.server.node_exposure import Waivers
@@ -122,7 +123,7 @@ def open_raft(
         raise
 
 
-def connect(
+def connect[Machine: Replicated](
     kind: type[Machine],
     endpoints: str | Sequence[str],
     *,

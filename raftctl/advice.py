@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple, Self, TypeAlias
+from typing import Final, NamedTuple, Self
 
 from raftctl.text import command_line, quoted
 
@@ -255,7 +255,7 @@ class Advice:
         return hash(self.steps)
 
 
-Hint: TypeAlias = Advice | Command | str
+type Hint = Advice | Command | str
 """What is accepted as advice. A string is a sentence, and never contains a command of ours."""
 
 

@@ -14,9 +14,7 @@ import math
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple, TypeVar
-
-F = TypeVar("F", bound=Callable[..., None])
+from typing import Final, NamedTuple
 
 TIMEOUT_S: Final = 30.0
 """Default of `--timeout`: a hundred election timeouts of the default engine."""
@@ -189,7 +187,9 @@ class TimeoutMeaning(NamedTuple):
         return default if self.what == _USUAL_MEANING else f"{self.what}. {default}"
 
 
-def timeout_means(seconds: float | None, what: str = _USUAL_MEANING, *, is_extended: bool = False) -> Callable[[F], F]:
+def timeout_means[F: Callable[..., None]](
+    seconds: float | None, what: str = _USUAL_MEANING, *, is_extended: bool = False
+) -> Callable[[F], F]:
     """Decorate the function of a command for which `--timeout` is not simply a limit of
     `TIMEOUT_S`.
 

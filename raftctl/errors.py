@@ -10,15 +10,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from raftctl.advice import Advice, Hint
 from raftctl.error_codes import ExitCode as ExitCode  # noqa: PLC0414 (exported)
 from raftctl.error_codes import Meaning, Trait, meaning_of
-
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 _LOGIN_IN_URL: Final = r"""(?x)
     (:/+)                             # the end of the scheme
@@ -155,7 +151,7 @@ def os_errors_as(code: str, what: str, *, hint: Hint = "") -> Iterator[None]:
         raise CtlError(code, f"{what}: {error.strerror}", hint=hint) from error
 
 
-def or_error(call: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T | CtlError:
+def or_error[**P, T](call: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T | CtlError:
     """Return the result of a call, or the `CtlError` that it raises."""
     try:
         return call(*arguments, **options)

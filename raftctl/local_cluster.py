@@ -290,7 +290,7 @@ class Sandbox:
         try:
             pid = int((self.data_path(number) / "lock").read_text("ascii").split()[0])
             arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             return None
         return pid if os.fsencode(self._config(number)) in arguments else None
 
@@ -388,7 +388,7 @@ class Sandbox:
         """The class that the nodes serve, or None for the key-value store. It may have been renamed in node.toml."""
         try:
             name: str | None = parse_node_toml(read_text(self._config(1))).get("state_machine", {}).get("class")
-        except (OSError, ValueError, AttributeError):
+        except OSError, ValueError, AttributeError:
             return self.state.served_class
         return name
 

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import httpx
 
@@ -40,7 +40,6 @@ FIRST_PORT = 9101
 CALM = "\n[raft]\nelection_timeout_min_ms = 3000\nelection_timeout_max_ms = 6000\nstall_timeout_ms = 60000\n"
 """With the defaults, one sync of 300 ms makes a transfer of leadership fail."""
 HTTP = httpx.Client(trust_env=False)
-T = TypeVar("T")
 ENVIRONMENT = {
     **{key: value for key, value in os.environ.items() if not key.startswith("RAFTCTL_")},
     "XDG_CONFIG_HOME": str(PLACE),
@@ -224,7 +223,7 @@ def urls() -> list[str]:
     return [node["management"] for node in ask("dev status")["items"]]
 
 
-def wait_until(attempt: Callable[[], T | None], what: str) -> T:
+def wait_until[T](attempt: Callable[[], T | None], what: str) -> T:
     """Return the first result of `attempt` that is true."""
     end = time.monotonic() + DEADLINE_S
     while not (result := attempt()):

@@ -140,7 +140,7 @@ def _with_cost_of_watchers(rows: Rows) -> Iterator[tuple[str, Row]]:
     for title, row in rows.items():
         yield title, row
         shares = {
-            system: list(map(operator.truediv, rates, row.samples[unwatched]))
+            system: list(map(operator.truediv, rates, row.samples[unwatched], strict=False))
             for system, rates in row.samples.items()
             if (unwatched := f"{system} without watchers") in row.samples
         }

@@ -5,18 +5,16 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 DEADLINE_S = 120.0
 """For anything that is awaited. Long, because it only matters when something is broken."""
-T = TypeVar("T")
 
 
 class NotSoError(AssertionError):
     """What a test waited for did not come to be."""
 
 
-def wait_until(attempt: Callable[[], T], what: str = "the condition", *, pause_s=0.02, pause_max_s=0.02) -> T:
+def wait_until[T](attempt: Callable[[], T], what: str = "the condition", *, pause_s=0.02, pause_max_s=0.02) -> T:
     """Call `attempt` until it returns something true, and return that. Each pause is half as long again, up to a limit."""
     end = time.monotonic() + DEADLINE_S
     while not (result := attempt()):

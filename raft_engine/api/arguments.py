@@ -12,7 +12,7 @@ import inspect
 import math
 import sys
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -27,12 +27,10 @@ from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import RuntimeFlags
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation
 
-T = TypeVar("T")
-Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 Check = Callable[[str, Any], Any]
 
 
-def checked(method: Method) -> Method:
+def checked[Method: Callable[..., Coroutine[Any, Any, Any]]](method: Method) -> Method:
     """Decorate a coroutine method, so that each of its arguments passes the check for its name.
 
     A parameter without a row in `_CHECKS` fails at import. None is accepted for a parameter whose
@@ -116,7 +114,7 @@ def entry_data(name: str, value: object) -> bytes:
     return data
 
 
-def function(name: str, value: T) -> T:
+def function[T](name: str, value: T) -> T:
     """Return a function that the engine calls later."""
     if not callable(value):
         raise _wrong(name, value, "a function")
@@ -126,7 +124,7 @@ def function(name: str, value: T) -> T:
 # -- structs, whose constructors check nothing -----------------------------------------------------
 
 
-def _fields(name: str, value: object, kind: Callable[..., T], **checks: Check) -> T:
+def _fields[T](name: str, value: object, kind: Callable[..., T], **checks: Check) -> T:
     """Return a `kind` with the checked fields of any object that has them."""
     if not all(hasattr(value, field) for field in checks):
         raise _wrong(name, value, f"of the class {kind.__name__}")
@@ -181,11 +179,11 @@ def _address(name: str, value: object) -> NodeAddress:
     return _fields(name, value, NodeAddress, raft=_text, management=_text)
 
 
-def _addresses_by(key_check: Callable[[str, Any], T], name: str, value: Any) -> dict[T, NodeAddress]:
+def _addresses_by[T](key_check: Callable[[str, Any], T], name: str, value: Any) -> dict[T, NodeAddress]:
     """Return a mapping whose values are addresses, and whose keys have passed `key_check`."""
     try:
         addresses = dict(value or {})
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise _wrong(name, value, "a mapping with addresses as its values") from None
     return {key_check(f"a key of {name}", key): _address(f"{name}[…]", address) for key, address in addresses.items()}
 

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import Final, NamedTuple, Self, TypeVar
+from typing import Final, NamedTuple, Self
 
 import msgspec
 
@@ -167,9 +167,6 @@ def _verify_and_hash(snapshot: HeldSnapshot, size_bytes: int, checksum: BackupCh
         pass
 
 
-_AnyBackup = TypeVar("_AnyBackup", Backup, BackupStream)
-
-
 class _Label(NamedTuple):
     """The part of a backup's description that is known before its data is chosen."""
 
@@ -288,7 +285,7 @@ class BackupMaker:
             program=f"raft_engine {__version__}",
         )
 
-    async def _open_in_thread(self, work: Callable[[], _AnyBackup]) -> _AnyBackup:
+    async def _open_in_thread[AnyBackup: (Backup, BackupStream)](self, work: Callable[[], AnyBackup]) -> AnyBackup:
         """Return the backup that `work` makes, and remember to close it when the engine stops."""
         making = asyncio.ensure_future(in_thread(work))
         try:
@@ -358,6 +355,6 @@ def _timestamp() -> str:
     return utc_text(Files().utc_now())
 
 
-def _close_unwanted(making: asyncio.Future[_AnyBackup]) -> None:
+def _close_unwanted[AnyBackup: (Backup, BackupStream)](making: asyncio.Future[AnyBackup]) -> None:
     if not making.cancelled() and making.exception() is None:
         making.result().close()

@@ -12,11 +12,9 @@ import math
 import threading
 import time
 from collections.abc import Coroutine
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from raft_engine.common.system.tasks import Tasks
-
-T = TypeVar("T")
 
 
 class Signal(Protocol):
@@ -122,10 +120,10 @@ class _Awaited:
     async def result(self, call: Any) -> Any:
         return await call
 
-    def run(self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         return work
 
-    def start(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         return self._tasks.start(work, name)
 
 
@@ -142,7 +140,7 @@ class _Blocking:
     async def result(self, call: Any) -> Any:
         return call
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         # The coroutine never suspends, so its first step runs it to the end.
         try:
             work.send(None)

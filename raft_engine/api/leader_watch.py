@@ -11,7 +11,6 @@ import asyncio
 import inspect
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -26,11 +25,9 @@ logger = logging.getLogger("raft_engine.runtime.leader_watch")
 
 LONG_S = 3600.0
 """The time limit of one wait for a change. The wait is then repeated."""
-Seen = TypeVar("Seen")
-"""The type of a watched value: `LogId` or `Vote`."""
 
 
-class Progress(Generic[Seen]):
+class Progress[Seen]:
     """A value of the engine to read, await or iterate over with `async for`.
 
     await raft.progress.applied.wait_until_ge(1200)

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from raft_engine.api.call_style import AWAITED, Style
 from raft_engine.api.exactly_once import OPEN, Expired, write_data
@@ -29,7 +28,6 @@ ATTEMPT_S = 1.0
 leader that was suspended or cut off never answers, and its successor is elected within a second.
 """
 
-T = TypeVar("T")
 Send = Callable[[bytes], Awaitable[WriteOutcome]]
 SendWithin = Callable[[bytes, float], Awaitable[WriteOutcome]]
 """Sends data with a time limit in seconds. After a timeout, its exception says whether a leader may
@@ -146,7 +144,7 @@ class AskedToPause(Exception):
         self.pause_s = pause_s
 
 
-async def until_answered(
+async def until_answered[T](
     send: Callable[[bytes, float], Awaitable[T]],
     data: bytes,
     timeout_s: float,

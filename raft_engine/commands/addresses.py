@@ -38,7 +38,7 @@ def check_apart(file: Path, management: str, raft: str, *, dual_stack: bool | No
     try:
         family, (host, port, *_) = _resolved(management)
         other_family, (other_host, other_port, *_) = _resolved(raft)
-    except (socket.gaierror, UnicodeError):
+    except socket.gaierror, UnicodeError:
         return
     covers_both_families = bool(dual_stack) and "::" in {host, other_host}
     is_same_port = (family == other_family or covers_both_families) and port == other_port and port != 0

@@ -59,7 +59,7 @@ def is_journal(stream: TextIO, environment: Mapping[str, str]) -> bool:
     """Return whether `stream` is connected to systemd's journal."""
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return environment.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 

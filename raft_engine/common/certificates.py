@@ -131,7 +131,7 @@ def key_type(certificate: Certificate) -> str:
 
     try:
         key = _parsed(certificate.der).public_key()
-    except (UnsupportedAlgorithm, ValueError):
+    except UnsupportedAlgorithm, ValueError:
         return "unknown"
     if isinstance(key, EllipticCurvePublicKey):
         return re.sub(r"^secp(\d+)r1$", r"P-\1", key.curve.name)
@@ -161,7 +161,7 @@ def _has_signed(issuer: bytes, certificate: bytes) -> bool:
         # Either the key is of another kind, or the two names are encoded differently. OpenSSL accepts only the latter.
         has_equal_names = signer.subject == signed.issuer
         return has_equal_names and signer.subject.public_bytes() != signed.issuer.public_bytes()
-    except (UnsupportedAlgorithm, TypeError):  # OpenSSL knows more algorithms
+    except UnsupportedAlgorithm, TypeError:  # OpenSSL knows more algorithms
         return signer.subject == signed.issuer
     return True
 

@@ -9,11 +9,9 @@ and a field that is declared with `always` is not. This works because msgspec om
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
-
-T = TypeVar("T")
 
 
 class _Always:
@@ -27,7 +25,7 @@ class _Always:
         return self._default
 
 
-def always(default: T) -> T:
+def always[T](default: T) -> T:
     """Declare a field that is sent even if it has its default, which must be immutable."""
     return cast("T", msgspec.field(default_factory=_Always(default, may_be_null=True)))
 

@@ -118,7 +118,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
         """
         try:
             return (dt.datetime.fromisoformat(self.expires_at) - now).total_seconds() + CLOCK_SKEW_S
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return -1.0
 
     def summary(self, cluster_id: str, now: dt.datetime) -> RunSummary | None:
@@ -164,5 +164,5 @@ def decode_holder(data: bytes) -> Holder:
     """Return the record in the key's value. Any other value counts as an expired lock."""
     try:
         return _decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return Holder(run="?", command="?", operator="?", host="?", pid=0, since="?", expires_at="?", token="")

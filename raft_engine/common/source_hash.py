@@ -24,6 +24,6 @@ def hash_of_source(*classes: type, as_text: bool = False) -> bytes:
             source = "".join(inspect.getsource(sys.modules[cls.__module__]) for cls in classes).encode()
         else:
             source = b"".join(Path(inspect.getfile(cls)).read_bytes() for cls in classes)
-    except (OSError, TypeError, KeyError):
+    except OSError, TypeError, KeyError:
         return b""
     return hashlib.sha256(source).digest() if source else b""

@@ -58,7 +58,7 @@ def record_of(key: bytes, value: bytes) -> TtlRecord | None:
     """Return the record that a key holds, or None if an operator has put something else there."""
     try:
         record = _decoder.decode(value)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None
     return record if record_key(record.key) == key else None
 

@@ -188,7 +188,7 @@ def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> 
 
 
 def _is_strictly_ascending(keys: list[bytes]) -> bool:
-    return all(map(operator.lt, keys, keys[1:]))
+    return all(map(operator.lt, keys, keys[1:], strict=False))
 
 
 def _require_counts(head: Head, key_count: int, remembered_count: int, where: str) -> None:

@@ -68,7 +68,7 @@ def has_entries(path: Path) -> bool:
         return False
     try:
         return newest_snapshot(path) is not None or next(entries_in(path), None) is not None
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return True
 
 

@@ -202,7 +202,7 @@ class EarlyCopy:
 
     async def _receive_block(self, stream: CopyStream, missing_bytes: int) -> bytes:
         """Join the next parts. A block is smaller at a low rate, so that the progress shows."""
-        parts: list[bytes] = []
+        parts: list[memoryview] = []
         received_bytes = 0
         until = time.monotonic() + WATCH_EVERY_S
         while received_bytes < min(missing_bytes, BLOCK_BYTES) and (not parts or time.monotonic() < until):

@@ -212,7 +212,7 @@ def format_of_data(path: Path) -> str:
         if meta.is_point:
             return _format_with_point(path)
         return _format_of_snapshot(chunks)
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return _NO_EVIDENCE
 
 

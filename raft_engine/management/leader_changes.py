@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from raft_engine.api.raft import CONFIRMED_WITHIN_S, Raft
 from raft_engine.api.write_forwarder import RETRY_S
@@ -21,8 +20,6 @@ from raft_engine.errors import ForwardToLeader
 from raft_engine.management.protocol.problems import ProblemError, refusal_problem
 from raft_engine.store_access.forwarded_keys import needs_leader
 from raft_engine.types.outcomes import Outcome, Refusal, RefusalCode
-
-T = TypeVar("T")
 
 
 def is_interrupted(outcome: Outcome | None) -> bool:
@@ -63,7 +60,7 @@ async def _read(raft: Raft, wait_s: float) -> Outcome:
         raise
 
 
-async def repeat_backup(raft: Raft, create: Callable[[], Awaitable[T]]) -> T:
+async def repeat_backup[T](raft: Raft, create: Callable[[], Awaitable[T]]) -> T:
     """Return the backup that `create` makes. If the read with which it begins is interrupted, begin again.
 
     Raises:

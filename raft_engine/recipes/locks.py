@@ -63,7 +63,7 @@ from raft_engine.common.system.forks import PerProcess
 from raft_engine.errors import LockBusy, LockLost, OutcomeUnknown, RaftError, Refused
 from raft_engine.recipes.calling.leaving import ENDING, UNRELEASED, withdraw
 from raft_engine.recipes.calling.waiting import RETRY_S, Place, Watch, Watcher, deadline_after, ttl_in_ms
-from raft_engine.recipes.definition.styles import Owner_co, Recipe, styled
+from raft_engine.recipes.definition.styles import Recipe, styled
 from raft_engine.recipes.shared_state import Grant, LockInfo, LockState, SharedState, Turn, process_of
 from raft_engine.runtime.ticker import now_ms
 
@@ -464,7 +464,7 @@ class _Interruption:
         return self._has_cancelled and self._task.uncancel() <= self._cancelling
 
 
-class SharedLock(Recipe[Owner_co]):
+class SharedLock[Owner = Any](Recipe[Owner]):
     """A lock for the whole cluster, created by `Shared.lock`.
 
     Several tasks or threads may use the same object, and each waits for its turn. The lock is not

@@ -7,7 +7,7 @@ import contextlib
 import inspect
 import time
 from collections.abc import Callable, Collection, Coroutine, Iterator
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.engine_view import check_in_service, outline_of
@@ -38,7 +38,6 @@ from raft_engine.types.reply import Reply
 WATCH_MAX_S: Final = 60.0
 _TIMED: Final = frozenset({"_lock_turn", "_queue_next"})
 """The queries that wait for a lease to expire on this node's clock."""
-T = TypeVar("T")
 
 
 class Machine(Protocol):
@@ -75,7 +74,7 @@ async def _admitted(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s:
         return await decoding(data, entry)
 
 
-async def decoding(data: bytes, work: Callable[[], T]) -> T:
+async def decoding[T](data: bytes, work: Callable[[], T]) -> T:
     """Return the result of work that decodes `data`. Large data is decoded in a thread, so that
     heartbeats continue.
     """

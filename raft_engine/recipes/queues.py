@@ -18,32 +18,30 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Protocol, Self, cast, overload
 
 from raft_engine.api.call_style import Style
 from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.calling.waiting import SECONDS_MAX, Place, deadline_after, ttl_in_ms
-from raft_engine.recipes.definition.styles import Awaited, Owner_co, Recipe, styled
+from raft_engine.recipes.definition.styles import Awaited, Recipe, styled
 from raft_engine.recipes.shared_state import Claim, SharedState
 
 # Everything from here to `SharedQueue` is only for type checkers. It gives `SharedQueue.claim` these result types:
 #
 #                                  blocking        with asyncio
-#   wait_s=None       (Sure_co)    Claim           a coroutine that returns Claim
-#   any other wait_s  (Maybe_co)   Claim | None    a coroutine that returns Claim | None
+#   wait_s=None       (Sure)       Claim           a coroutine that returns Claim
+#   any other wait_s  (Maybe)      Claim | None    a coroutine that returns Claim | None
 #
 # `@styled` can choose the column, but not the row, because its `ParamSpec` cannot carry overloads.
-Sure_co = TypeVar("Sure_co", covariant=True)
-Maybe_co = TypeVar("Maybe_co", covariant=True)
 
 
-class _ClaimCall(Protocol[Sure_co, Maybe_co]):
+class _ClaimCall[Sure, Maybe](Protocol):
     """The bound method `claim`, whose `wait_s` chooses the row. A wait without a limit never returns None."""
 
     @overload
-    def __call__(self, *, ttl_s: float = 30, wait_s: None) -> Sure_co: ...
+    def __call__(self, *, ttl_s: float = 30, wait_s: None) -> Sure: ...
     @overload
-    def __call__(self, *, ttl_s: float = 30, wait_s: float | None = 0) -> Maybe_co: ...
+    def __call__(self, *, ttl_s: float = 30, wait_s: float | None = 0) -> Maybe: ...
 
 
 class _StyledClaim(Protocol):
@@ -64,7 +62,7 @@ def _styled_claim(method: Callable[..., Claim | None]) -> _StyledClaim:
     return cast("_StyledClaim", method)
 
 
-class SharedQueue(Recipe[Owner_co]):
+class SharedQueue[Owner = Any](Recipe[Owner]):
     """A first-in, first-out queue, created by `Shared.queue`.
 
     `take` delivers an item at most once. `claim` with `ack` delivers it at least once.

@@ -29,7 +29,7 @@ import decimal
 import functools
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, cast
 
 import msgspec
 
@@ -108,7 +108,6 @@ _INTERNAL_ENTRIES: Final[dict[str, type]] = {
     RESET.name: TimeReset,
 }
 """The entries of this package that call no command: the type of their arguments, by their name."""
-T = TypeVar("T")
 
 
 class Client(Watcher, Protocol):
@@ -339,7 +338,7 @@ class Replicated(ServedMachine):
         """
         return self._raft_context.copy().run(decimal.getcontext).copy()
 
-    def _raft_in_context(self, function: Callable[..., T], *args: Any) -> T:
+    def _raft_in_context[T](self, function: Callable[..., T], *args: Any) -> T:
         """Call code of the application, so that the code sees the same context variables on every
         node and thread.
         """
@@ -629,7 +628,7 @@ class Replicated(ServedMachine):
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
         try:
             state_reading.restore(self.raft_state, chunks)
-        except (RaftError, OSError, MemoryError):  # these errors do not mean that the snapshot is invalid
+        except RaftError, OSError, MemoryError:  # these errors do not mean that the snapshot is invalid
             raise
         except Exception as error:
             raise Damaged(
@@ -647,7 +646,7 @@ def _reply_or_copy(machine: Replicated, method: Command[..., Any], result: objec
         return Reply(TAKEN_NONE)
     try:
         return Reply(encode_in_order(result) if wants_plain else machine.raft_codec.encode_result(result))
-    except (TypeError, OverflowError, UnicodeError, RecursionError):
+    except TypeError, OverflowError, UnicodeError, RecursionError:
         return Copied(detached(result, machine), _converted_reply(machine.raft_codec, method, result))
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar, Self
 
-from raft_engine.recipes.definition.styles import Awaited, Owner_co, Recipe, styled
+from raft_engine.recipes.definition.styles import Awaited, Recipe, styled
 from raft_engine.recipes.locks import SharedLock
 from raft_engine.recipes.queues import SharedQueue
 from raft_engine.recipes.shared_state import Item, Kind, SharedState
@@ -73,7 +73,7 @@ class AsyncShared(Shared, Awaited):
     """The class `Shared` for programs with asyncio: a type checker knows that its calls are awaited."""
 
 
-class _Named(Recipe[Owner_co]):
+class _Named[Owner = Any](Recipe[Owner]):
     """The base class of the named values."""
 
     _kind: ClassVar[Kind]
@@ -92,7 +92,7 @@ class _Named(Recipe[Owner_co]):
         return self._shared._delete_name(self._kind, self.name)
 
 
-class SharedCounter(_Named[Owner_co]):
+class SharedCounter[Owner = Any](_Named[Owner]):
     """An integer of up to 63 bits that begins at 0."""
 
     _kind = "counters"
@@ -115,7 +115,7 @@ class SharedCounter(_Named[Owner_co]):
         return self._shared._counter_value(self.name)
 
 
-class SharedDict(_Named[Owner_co]):
+class SharedDict[Owner = Any](_Named[Owner]):
     """A dict with string keys. Its methods return copies."""
 
     _kind = "dicts"
@@ -172,7 +172,7 @@ class SharedDict(_Named[Owner_co]):
         return self._shared._dict_items(self.name)
 
 
-class SharedSet(_Named[Owner_co]):
+class SharedSet[Owner = Any](_Named[Owner]):
     """A set of strings and integers."""
 
     _kind = "sets"

@@ -13,14 +13,13 @@ import inspect
 import math
 from collections.abc import Callable, Coroutine, Hashable
 from concurrent.futures import Future
-from typing import Any, Final, Generic, Self, cast, overload
+from typing import Any, Final, Self, cast, overload
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal
 from raft_engine.errors import ForwardToLeader, NotAdmitted, Overloaded
 from raft_engine.recipes.calling.codec import EXACT_MAGIC, WATCHED, Request
 from raft_engine.recipes.calling.waiting import RETRY_S, Watcher
 from raft_engine.recipes.definition.calls import Query
-from raft_engine.recipes.definition.styles import P, R
 from raft_engine.recipes.locks import SharedLock
 from raft_engine.recipes.member import decoding
 from raft_engine.recipes.queues import SharedQueue
@@ -35,9 +34,9 @@ OUTAGE_S: Final = 10.0
 
 
 @overload
-def watch(read: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> Changes[R]: ...
+def watch[**P, R](read: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> Changes[R]: ...
 @overload
-def watch(read: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Changes[R]: ...
+def watch[**P, R](read: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Changes[R]: ...
 def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
     """Return an iterator over the current result of `read(*args, **kwargs)`, and then its changes.
 
@@ -113,7 +112,7 @@ def _request_of_shared_item(
     return request
 
 
-class Changes(Generic[R]):
+class Changes[R]:
     """The iterator that `watch` returns, for one task or thread at a time.
 
     Use `async for` if the object's calls are awaited, and otherwise `for`. A step raises what a call

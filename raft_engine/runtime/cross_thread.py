@@ -11,12 +11,10 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from threading import get_ident
-from typing import Any, TypeVar
+from typing import Any
 
 from raft_engine.errors import Stopped
 from raft_engine.runtime.deadlines import Deadlines
-
-T = TypeVar("T")
 
 _OVER = "the event loop on which this engine was opened has ended, so the engine has stopped"
 _FORKED = (
@@ -62,7 +60,7 @@ class Home:
         if get_ident() != self.thread:
             raise RuntimeError(f"the engine runs on the event loop of another thread; from here, use {instead}")
 
-    async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Return the result of `work`, which runs on the engine's event loop.
 
         Raises:
@@ -73,7 +71,7 @@ class Home:
             raise Stopped(_OVER)
         return await awaited_result_of(submit(work, self.loop), lambda: not self.loop.is_running())
 
-    def ask(self, look: Callable[[], T]) -> T:
+    def ask[T](self, look: Callable[[], T]) -> T:
         """Return the result of `look`, which runs on the engine's event loop. Call this method from
         another thread. The call blocks for one turn of the engine's loop.
 
@@ -107,7 +105,7 @@ def check_process(process: int) -> None:
         raise RuntimeError(_FORKED)
 
 
-def submit(work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEventLoop) -> Future[T]:
+def submit[T](work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEventLoop) -> Future[T]:
     """Start `work` on the loop of another thread.
 
     Raises:
@@ -132,7 +130,7 @@ def submit(work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEve
     return future
 
 
-async def awaited_result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
+async def awaited_result_of[T](future: Future[T], has_ended: Callable[[], bool]) -> T:
     """Like `result_of`, but without blocking. Cancelling the caller cancels the work."""
     loop = asyncio.get_running_loop()
     done = asyncio.Event()
@@ -160,13 +158,13 @@ async def awaited_result_of(future: Future[T], has_ended: Callable[[], bool]) ->
     return _result(future)
 
 
-def _result(future: Future[T]) -> T:
+def _result[T](future: Future[T]) -> T:
     if future.cancelled():
         raise Stopped(_OVER)
     return future.result()
 
 
-def result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
+def result_of[T](future: Future[T], has_ended: Callable[[], bool]) -> T:
     """Wait for work that was passed to an event loop.
 
     A loop that ends drops such work silently, so `has_ended` is asked from time to time.

@@ -5,12 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 from raft_engine.common.system.threads import Workers
 from raft_engine.storage.interface import NeedsThread
-
-T = TypeVar("T")
 
 THREADS = 4
 """One thread may build a snapshot and a second thread may restore a snapshot. That always leaves a
@@ -30,7 +27,7 @@ class IoThreads:
         self._executor = Workers(THREADS, "raft-io")
         self._abandoned = False
 
-    def run(self, work: Callable[[], T], then: Callable[[T], None]) -> None:
+    def run[T](self, work: Callable[[], T], then: Callable[[T], None]) -> None:
         """Run `work` in a thread, then `then(result)` on the event loop."""
 
         def finished(future: Future[T]) -> None:
@@ -64,7 +61,7 @@ class IoThreads:
             self._failed(error)
 
 
-def off_the_loop(call: Callable[[], T]) -> T:
+def off_the_loop[T](call: Callable[[], T]) -> T:
     """Return the result of a call of the state machine. If the call raises `NeedsThread`, repeat it
     in a thread. This function blocks.
     """

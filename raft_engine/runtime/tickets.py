@@ -11,13 +11,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raft_engine.types.ids import Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
-
-Answer = TypeVar("Answer")
 
 NO_TICKET: Final = Ticket(0)
 
@@ -127,7 +125,7 @@ def resolve(future: asyncio.Future[Outcome]) -> Done:
     return done
 
 
-def _call(done: Callable[[Answer], None], outcome: Answer) -> None:
+def _call[Answer](done: Callable[[Answer], None], outcome: Answer) -> None:
     """Call a callback and log its exception, which must not stop the engine."""
     try:
         done(outcome)

@@ -10,13 +10,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from raft_engine.common.system.file_stamp import Stamp, stamp_of
 from raft_engine.common.system.threads import Workers, in_daemon_thread
 from raft_engine.errors import ConfigError
-
-T = TypeVar("T")
 
 CHECK_INTERVAL_S: Final = 1.0
 STALLED_AFTER_S: Final = 10.0
@@ -62,7 +60,7 @@ class FileWatch:
         except ConfigError:
             return True
 
-    async def read(self, paths: Sequence[Path], load: Callable[[], T]) -> T:
+    async def read[T](self, paths: Sequence[Path], load: Callable[[], T]) -> T:
         """Return the result of `load`, which reads the files and is called in a thread.
 
         Raises:
@@ -76,7 +74,7 @@ class FileWatch:
         """Make the files count as changed."""
         self._stamps = None
 
-    async def _run(self, paths: Sequence[Path], function: Callable[[], T]) -> T:
+    async def _run[T](self, paths: Sequence[Path], function: Callable[[], T]) -> T:
         """Call `function` in a thread. Raise `ConfigError` if this call stalls, or an earlier one still does."""
         async with self._one_at_a_time:
             if self._call is not None and not self._call.done():

@@ -15,7 +15,6 @@ from contextlib import suppress
 from ipaddress import ip_network
 from pathlib import Path
 from shlex import quote
-from typing import TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -55,8 +54,6 @@ from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
-
-T = TypeVar("T")
 
 TOKENS_EXPOSED = "tokens_exposed"
 CLUSTER_NAME_CHARACTERS_MAX = 64
@@ -583,7 +580,7 @@ def _as_table(value: object, where: str) -> Mapping[str, object]:
     return value
 
 
-def _optional(table: Mapping[str, object], setting: str, kind: type[T]) -> T | None:
+def _optional[T](table: Mapping[str, object], setting: str, kind: type[T]) -> T | None:
     """Return the setting with the full name `setting`, or None if it is absent."""
     _, _, key = setting.rpartition(".")
     value = unquoted(table.get(key), kind)
@@ -595,7 +592,7 @@ def _optional(table: Mapping[str, object], setting: str, kind: type[T]) -> T | N
     return value
 
 
-def _need(table: Mapping[str, object], setting: str, kind: type[T]) -> T:
+def _need[T](table: Mapping[str, object], setting: str, kind: type[T]) -> T:
     """Return the required setting with the full name `setting`."""
     value = _optional(table, setting, kind)
     if value is not None:

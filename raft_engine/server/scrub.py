@@ -702,7 +702,7 @@ def _read_stamp(stamp: Path) -> tuple[float, float]:
     try:
         age_s = time.time() - stamp.stat().st_mtime
         read_ms = int(stamp.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0.0, 0.0
     return max(0.0, age_s), max(0, read_ms) / 1000
 

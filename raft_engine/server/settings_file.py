@@ -177,6 +177,6 @@ def _safe_message(path: Path, error: str) -> str:
     try:
         written = parse_node_toml(read_text(path))["security"]["tokens"]
         is_file = any((folder / Path(written).expanduser()).is_file() for folder in (path.parent, path.resolve().parent))
-    except (KeyError, OSError, ValueError, TypeError, RuntimeError):
+    except KeyError, OSError, ValueError, TypeError, RuntimeError:
         is_file = False
     return error if is_file else "security.tokens names no file"

@@ -10,14 +10,13 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from threading import Thread, current_thread
-from typing import Any, TypeVar
+from typing import Any
 
 from raft_engine.errors import ConfigError
 from raft_engine.runtime.cross_thread import awaited_result_of, check_process, result_of, submit
 
 GRACE_S = 0.5
 """How long the remaining tasks get to finish after `stop`, before they are cancelled."""
-T = TypeVar("T")
 
 
 class EngineThread:
@@ -48,7 +47,7 @@ class EngineThread:
             self._loop.run_until_complete(asyncio.wait(remaining_tasks))
         self._loop.close()
 
-    def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def call[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run `work` on the engine's loop, and block until its result is known.
 
         Raises:
@@ -68,7 +67,7 @@ class EngineThread:
             future.cancel()  # Ctrl-C
             raise
 
-    async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run `work` on the engine's loop, and await its result. This is `call` for a coroutine on another loop.
 
         Raises:

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from raft_engine.api.arguments import number
 from raft_engine.api.pending_write import timed_out
@@ -36,13 +36,11 @@ from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, R
 if TYPE_CHECKING:
     from raft_engine.service.forwarder import Forwarder
 
-T = TypeVar("T")
-
 
 class Look(Protocol):
     """Gives a function a look at the state machine, by calling it while no entry is being applied."""
 
-    async def __call__(self, function: Callable[[Any], T]) -> T: ...
+    async def __call__[T](self, function: Callable[[Any], T]) -> T: ...
 
 
 class ServiceRaft(Raft):
@@ -207,7 +205,7 @@ class ServiceRaft(Raft):
         self._writes_by_loop[loop] = writes
         return writes
 
-    async def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
+    async def run[T](self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
         """Return the result of `work(raft)`, a coroutine that runs on the engine's event loop.
 
         Args:
@@ -236,7 +234,7 @@ class ServiceRaft(Raft):
 
         return await Session.open_within(send, timeout_s, self.why_not_committed)
 
-    async def read(self, function: Callable[[Any], T], *, timeout_s: float = 10) -> T:
+    async def read[T](self, function: Callable[[Any], T], *, timeout_s: float = 10) -> T:
         """Read the state machine linearizably, on any node.
 
         Args:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock, get_ident
 from time import monotonic
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from raft_engine.api.exactly_once import ExactlyOnce, prefixed
 from raft_engine.common.system.threads import in_thread
@@ -47,12 +47,11 @@ interval.
 """
 LARGE_BYTES = 64 * 1024
 """A call of a replicated class beyond this size may take longer than `SLOW_S` to decode."""
-T = TypeVar("T")
 
 logger = logging.getLogger("raft_engine.node")
 
 
-class InThread(Generic[T]):
+class InThread[T]:
     """A function for `ServiceMachine.look` that may take long, and so does not run on the event loop."""
 
     def __init__(self, function: Callable[[Any], T]) -> None:
@@ -235,7 +234,7 @@ class ServiceMachine:
             self._slow_until = max(self._slow_until, monotonic() + slow_for_s)
         return results
 
-    async def look(self, function: Callable[[Any], T]) -> T:
+    async def look[T](self, function: Callable[[Any], T]) -> T:
         """Call `function` with the application's state machine while no entry is applied. Return
         its result.
 
@@ -250,7 +249,7 @@ class ServiceMachine:
         finally:
             self._gate.release()
 
-    async def _look_in_thread(self, function: Callable[[Any], T]) -> T:
+    async def _look_in_thread[T](self, function: Callable[[Any], T]) -> T:
         def locked() -> T:
             with self._gate:
                 return function(self.inner)

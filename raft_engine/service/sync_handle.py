@@ -7,7 +7,7 @@ import contextlib
 import os
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from raft_engine.api.leader_watch import leading_term
 from raft_engine.api.trigger import WAIT_S
@@ -17,8 +17,6 @@ from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import TriggerOutcome, WriteOutcome
-
-T = TypeVar("T")
 
 
 class SyncRaft:
@@ -58,7 +56,7 @@ class SyncRaft:
         """
         return self.run(lambda raft: raft.client_write(data, timeout_s=timeout_s, forward=True))
 
-    def read(self, function: Callable[[Any], T], *, timeout_s: float = 10) -> T:
+    def read[T](self, function: Callable[[Any], T], *, timeout_s: float = 10) -> T:
         """Read the state machine linearizably, on any node.
 
         Args:
@@ -85,7 +83,7 @@ class SyncRaft:
         wrapped = InThread(reading) if isinstance(function, InThread) else reading
         return self.run(lambda raft: raft.read(wrapped, timeout_s=timeout_s))
 
-    def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine in the engine's thread: `raft.run(lambda raft: raft.trigger.snapshot())`.
 
         Args:

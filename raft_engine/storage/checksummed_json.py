@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import functools
 import zlib
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from raft_engine.errors import NewerFormat
-
-T = TypeVar("T")
 
 
 def encode(name: str, value: object, version: int) -> bytes:
@@ -22,7 +20,7 @@ def encode(name: str, value: object, version: int) -> bytes:
     return msgspec.json.encode(_envelope(name)(version, _checksum(encoded), msgspec.Raw(encoded)))
 
 
-def decode(data: bytes, name: str, kind: type[T], *, newest: int, path: str) -> T | None:
+def decode[T](data: bytes, name: str, kind: type[T], *, newest: int, path: str) -> T | None:
     """Return the value under `name`, or None if its checksum does not match.
 
     Raises:

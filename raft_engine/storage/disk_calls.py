@@ -98,7 +98,7 @@ def _reads_and_writes_of(thread: int) -> int | None:
     try:
         words = Path(f"/proc/self/task/{thread}/io").read_bytes().split()
         return sum(int(words[words.index(name) + 1]) for name in (b"syscr:", b"syscw:"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

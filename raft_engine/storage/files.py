@@ -246,7 +246,7 @@ class Files:
         """
         try:
             there = os.lstat(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         return os.path.samestat(os.fstat(descriptor), there)
 

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial, wraps
 from pathlib import Path
-from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Concatenate, Final, NamedTuple, cast
 
 import msgspec
 
@@ -62,8 +62,6 @@ _BUILDING_NAME: Final = "building.tmp"
 _RECEIVING_NAME: Final = "receiving.tmp"
 
 _logger = logging.getLogger("raft_engine.storage")
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
 CheckFile = Callable[[Path, LogId], None]
 """Verifies a state machine's received file, given the last entry of its point. Raises `StorageError` if it is damaged."""
 OnData = Callable[[int, bytes], None]
@@ -105,11 +103,11 @@ class _Receiving:
         self.is_verified = False
 
 
-def _writing(method: Callable[Concatenate[SnapshotFiles, _P], _R]) -> Callable[Concatenate[SnapshotFiles, _P], _R]:
+def _writing[**P, R](method: Callable[Concatenate[SnapshotFiles, P], R]) -> Callable[Concatenate[SnapshotFiles, P], R]:
     """Translate a failed disk call into `StorageFailed`."""
 
     @wraps(method)
-    def guarded(self: SnapshotFiles, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    def guarded(self: SnapshotFiles, /, *args: P.args, **kwargs: P.kwargs) -> R:
         with disk_errors(f"snapshot {method.__name__}", self.directory):
             return method(self, *args, **kwargs)
 

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.backup_record import RECORD_KEY, decode_record
@@ -23,8 +23,6 @@ from raft_engine.errors import Damaged, RaftError, Refused
 from raft_engine.kv.commands import Command, decode_command
 from raft_engine.kv.store import KeyValueStore, Row
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
-
-T = TypeVar("T")
 
 COUNTING_S: Final = 0.5
 """How long fresh counts may take: half the time that raftctl and other members allow for a status."""
@@ -46,7 +44,7 @@ class Counts(NamedTuple):
     records: Sequence[Row] = ()
 
 
-async def read_off_loop(store: KeyValueStore, read: Callable[[], T]) -> T:
+async def read_off_loop[T](store: KeyValueStore, read: Callable[[], T]) -> T:
     """Return the result of `read`, which lists or counts keys."""
     return await in_thread(read) if store.is_on_disk else read()
 

@@ -45,10 +45,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
-from typing import Final, Generic
+from typing import Final
 
 from raft_engine.errors import RaftError, StorageError
-from raft_engine.testing.crash_scripts import DATA, Call, Recording, S, Script, Subject, V
+from raft_engine.testing.crash_scripts import DATA, Call, Recording, Script, Subject
 from raft_engine.testing.crash_starts import Starts, WatchedFiles
 from raft_engine.testing.failing_files import Extent, FailingFiles
 from raft_engine.testing.sim.disk import SECTOR_BYTES, Loss, SimDisk, SimFiles, Step, Tree, Write, losses
@@ -122,7 +122,7 @@ class Report:
         return self.points.total()
 
 
-def explore(
+def explore[S, V](
     subject: Subject[S, V], script: Script[S, V], effort: Effort = THOROUGH, starts: Starts[V] | None = None
 ) -> Report:
     """Run a script against a store and check its recovery from every possible crash.
@@ -149,7 +149,7 @@ def explore(
     return exploration.report
 
 
-class _Exploration(Generic[S, V]):
+class _Exploration[S, V]:
     """Checks all crash points of one script.
 
     The script first runs without a crash, and the disk records its *journal*. Repeating a part of that journal

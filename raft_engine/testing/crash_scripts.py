@@ -8,23 +8,21 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raft_engine.storage.files import Files
 from raft_engine.testing.sim.disk import SimDisk, Step
 
-S = TypeVar("S")
-"""An open store."""
-V = TypeVar("V")
-"""A view: everything that a store holds, as a value that can be compared."""
 DATA: Final = Path("/data")
 """Where a subject keeps its files. `/data` exists and is empty when the subject is opened for the
 first time."""
 
 
 @dataclass(frozen=True)
-class Call(Generic[S, V]):
+class Call[S, V]:
     """One call of a script.
+
+    `S` is the type of an open store, and `V` that of a view: all that a store holds, as a value that can be compared.
 
     Attributes:
         do: Makes the call, and returns the store for the next call.
@@ -40,7 +38,7 @@ class Call(Generic[S, V]):
 
 
 @dataclass(frozen=True)
-class Script(Generic[S, V]):
+class Script[S, V]:
     """A sequence of calls. The store is opened on an empty directory, or on the files that
     `prepare` writes.
     """
@@ -53,7 +51,7 @@ class Script(Generic[S, V]):
 
 
 @dataclass(frozen=True)
-class Subject(Generic[S, V]):
+class Subject[S, V]:
     """A kind of store, and how to read it.
 
     Attributes:
@@ -83,7 +81,7 @@ class Subject(Generic[S, V]):
 
 
 @dataclass
-class Recording(Generic[V]):
+class Recording[V]:
     """What a script did without a crash. The lists of calls count the opening of the store as call 0.
 
     Attributes:

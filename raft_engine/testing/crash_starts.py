@@ -22,9 +22,8 @@ from __future__ import annotations
 import random
 from contextlib import suppress
 from pathlib import Path
-from typing import Generic, NamedTuple
+from typing import NamedTuple
 
-from raft_engine.testing.crash_scripts import V
 from raft_engine.testing.sim.disk import Loss, SimDisk, SimFiles
 
 
@@ -67,7 +66,7 @@ class _Questions(NamedTuple):
         return hash((*contents, *creation_times))
 
 
-class Starts(Generic[V]):
+class Starts[V]:
     """The views that one kind of store showed at its starts. Valid as long as the store's code stays the same."""
 
     def __init__(self) -> None:

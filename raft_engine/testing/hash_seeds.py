@@ -8,9 +8,7 @@ import pickle
 import subprocess
 import sys
 from collections.abc import Callable
-from typing import Final, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Final, cast
 
 _IN_CHILD: Final = "RAFT_ENGINE_IN_CHECK"
 """This variable keeps a module that runs a check at import from starting processes without end."""
@@ -28,7 +26,7 @@ wait for threads that an import has started.
 logger = logging.getLogger("raft_engine.recipes")
 
 
-def with_two_hash_seeds(work: Callable[[], list[T]]) -> list[tuple[T, T]]:
+def with_two_hash_seeds[T](work: Callable[[], list[T]]) -> list[tuple[T, T]]:
     """Return the results of `work` from two processes, in pairs.
 
     If another process cannot import or run `work`, log a warning and return no pairs.
@@ -42,7 +40,7 @@ def with_two_hash_seeds(work: Callable[[], list[T]]) -> list[tuple[T, T]]:
         return []
 
 
-def _in_child(work: Callable[[], T], seed: str) -> T:
+def _in_child[T](work: Callable[[], T], seed: str) -> T:
     env = os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(map(str, sys.path)), _IN_CHILD: "1"}
     words = [sys.executable, "-P", "-c", _PROGRAM]
     ended = subprocess.run(words, input=pickle.dumps(work), env=env, capture_output=True, check=False)  # noqa: S603

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.recipes.calling.codec import WATCHED, Request, decode_any_call
@@ -26,7 +26,6 @@ from raft_engine.types.reply import Reply
 WATCH_S: Final = 0.005
 """How often a waiting caller asks again."""
 
-Machine = TypeVar("Machine", bound=Replicated)
 Snapshot = tuple[int, list[bytes]]
 """A snapshot: the number of entries that it covers, and its chunks."""
 
@@ -63,7 +62,7 @@ class Clock:
         self.now_ms += round(seconds * 1000)
 
 
-def made_by(make: Callable[[], Machine]) -> Machine:
+def made_by[Machine: Replicated](make: Callable[[], Machine]) -> Machine:
     """Return a new object of a replicated class.
 
     Raises:

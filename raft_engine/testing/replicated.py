@@ -22,7 +22,7 @@ from raft_engine.recipes.values.exact import Purpose, Reader, Writer
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
 from raft_engine.testing.edited_commands import Edits
 from raft_engine.testing.hash_seeds import with_two_hash_seeds
-from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by
+from raft_engine.testing.memory_cluster import Clock, MemoryClient, MemoryCluster, Snapshot, made_by
 from raft_engine.testing.outdated_answers import cause_of_outdated_answer
 from raft_engine.testing.revived_data import Redeploy, blocking_client, copy_of, redeploy
 from raft_engine.types.reply import Reply
@@ -81,7 +81,7 @@ class _Step(NamedTuple):
     digests: dict[str, object]
 
 
-def in_memory(make: Callable[[], Machine], clock: Clock | None = None) -> Machine:
+def in_memory[Machine: Replicated](make: Callable[[], Machine], clock: Clock | None = None) -> Machine:
     """Return an object of a class whose calls are carried out at once, for unit tests.
 
     The object's calls block, or are awaited if the class is derived from `Awaited`. Arguments and
@@ -298,7 +298,7 @@ def _upgraded_examples(old_client: _Client, upgraded_node: Replicated) -> _Examp
         try:
             writer.write(value)
             converted = next(reader.read(writer.finish()))
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             return value
         if reader.foreign:  # the new version has no class for some part of the value
             return value

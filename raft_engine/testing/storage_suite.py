@@ -26,7 +26,6 @@ import reprlib
 import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from raft_engine.testing.storage_cases.given import (
     MachineMaker,
@@ -73,8 +72,6 @@ __all__ = [
     "write",
 ]
 
-Given = TypeVar("Given")
-
 
 def run_suite(
     make_log: Callable[[], OpenLog] | None = None,
@@ -105,7 +102,7 @@ def run_suite(
     return count
 
 
-def _run_cases(cases: list[Callable[[Given], None]], make: Callable[[], Given] | None) -> int:
+def _run_cases[Given](cases: list[Callable[[Given], None]], make: Callable[[], Given] | None) -> int:
     """Run each case on a new result of `make`, and return the number of cases that ran."""
     if make is None:
         return 0
@@ -114,7 +111,7 @@ def _run_cases(cases: list[Callable[[Given], None]], make: Callable[[], Given] |
     return len(cases)
 
 
-def _run_case(case: Callable[[Given], None], given: Given) -> None:
+def _run_case[Given](case: Callable[[Given], None], given: Given) -> None:
     name = case.__name__.removeprefix("check_").replace("_", " ")
     try:
         case(given)

@@ -145,7 +145,7 @@ class Acceptor:
         for _ in range(_PER_TURN):
             try:
                 accepted, _ = listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 self._log.warn(

@@ -99,7 +99,7 @@ def pack_peer(peer: PeerId) -> bytes:
         incarnation = bytes.fromhex(peer.incarnation)
         if len(incarnation) == _INCARNATION_BYTES:
             return _PEER.pack(peer.node_id, incarnation)
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         pass
     raise TransportError(f"peer ({peer.node_id!r}, {peer.incarnation!r}) is not a 64-bit node id and 32 hex digits")
 

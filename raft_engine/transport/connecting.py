@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.net.awaited_sockets import first_to_connect
@@ -22,8 +22,6 @@ from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.tls import TlsLayer
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId
-
-P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 
 class NoTlsError(TransportError):
@@ -91,7 +89,7 @@ async def connect(
     return await _open(make, target)
 
 
-async def _open(make: Callable[[], P], target: Target) -> P:
+async def _open[P: asyncio.BaseProtocol](make: Callable[[], P], target: Target) -> P:
     """Connect to the first IP address of the target that accepts."""
     loop = asyncio.get_running_loop()
     if len(target.ips) == 1:

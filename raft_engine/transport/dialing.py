@@ -188,7 +188,7 @@ class Link:
         handshake = encode_handshake(self.identity.hello(self.peer))
         try:
             connection = await self._open(lambda: self._add_connection(dialed), in_plaintext_too=in_plaintext_too)
-        except (TransportError, asyncio.CancelledError):
+        except TransportError, asyncio.CancelledError:
             self._forget_unconnected(dialed)
             raise
         late = f"{self.address} did not complete the handshake within {HELLO_TIMEOUT_S:g} s"
@@ -235,7 +235,7 @@ class Link:
             raise TransportError(f"{self.address} did not answer within {CONNECT_TIMEOUT_S:g} s") from error
         except OSError as error:
             raise TransportError(f"{self.address} cannot be reached: {error.strerror or error}") from error
-        except (DistrustError, NoTlsError):
+        except DistrustError, NoTlsError:
             raise  # unchanged, because `renew` tells them apart
         except TransportError as error:
             raise TransportError(f"{self.address} cannot be reached: {error}") from error

@@ -16,7 +16,7 @@ import struct
 import zlib
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -31,8 +31,6 @@ from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 from raft_engine.types.unreadable import UNREADABLE
-
-T = TypeVar("T")
 
 CONNECT_TIMEOUT_S: Final = 2.0
 REFUSAL_S = 1.0
@@ -113,7 +111,7 @@ def decode_forwarded_reply(frame: bytes) -> ForwardedReply:
     return _decode(_reply_decoder, frame)
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[T], frame: bytes) -> T:
+def _decode[T](decoder: msgspec.msgpack.Decoder[T], frame: bytes) -> T:
     body = frame[_HEAD.size :]
     if len(frame) < _HEAD.size or zlib.crc32(body) != _HEAD.unpack_from(frame)[1]:
         raise TransportError("a forwarded write was damaged on the way")

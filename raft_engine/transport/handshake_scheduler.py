@@ -9,7 +9,7 @@ one address delays only itself. Source: RFC 5681 3.1 (slow start); own measureme
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 FIRST: Final = 2
 """How many handshakes one address may have in progress at first."""
@@ -20,11 +20,8 @@ SILENT_S: Final = 0.05
 STALLED_S: Final = 0.5
 """How long one handshake may keep the other clients of a busy address waiting."""
 
-T = TypeVar("T", bound=Hashable)
-"""A client, which is one connection. A `dict[T, None]` serves as an ordered set of clients."""
 
-
-class _Address(Generic[T]):
+class _Address[T: Hashable]:
     """The handshakes of one address."""
 
     def __init__(self) -> None:
@@ -54,8 +51,11 @@ class _Address(Generic[T]):
             self.begun_max = min(self.begun_max + 1, MOST)
 
 
-class HandshakeTurns(Generic[T]):
-    """The clients whose handshake can begin or continue, in order."""
+class HandshakeTurns[T: Hashable]:
+    """The clients whose handshake can begin or continue, in order.
+
+    A client `T` is one connection. A `dict[T, None]` serves as an ordered set of clients.
+    """
 
     def __init__(self) -> None:
         self._ready: dict[T, None] = {}

@@ -8,7 +8,7 @@ plan saw is unchanged. `Action` is the plan of one request to a node.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -160,10 +160,7 @@ class LeftOut(msgspec.Struct, frozen=True):
     instead: Hint = ""
 
 
-P = TypeVar("P", bound=Plan)
-
-
-def plan_for(observed: Observation, plan: Callable[[Observation], P]) -> P:
+def plan_for[P: Plan](observed: Observation, plan: Callable[[Observation], P]) -> P:
     """Return the plan for a poll. `plan` becomes its `again`, unless it has one that keeps its choices."""
     made = plan(observed)
     return made if made.again else msgspec.structs.replace(made, again=plan)

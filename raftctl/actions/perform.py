@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, NoReturn
 import msgspec
 
 from raft_engine.common.texts.progress import ProgressBar
-from raftctl.actions.action import Action, LeftOut, P, Plan
+from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.confirmation import confirm_plans, gravest_of
 from raftctl.actions.explain import explain_actions
 from raftctl.actions.roles import ROLES, check_role
@@ -108,7 +108,7 @@ def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
     check_role(session, role, answering, plans[0].what)
 
 
-def _overridden(session: Session, plans: Sequence[P]) -> list[P]:
+def _overridden[P: Plan](session: Session, plans: Sequence[P]) -> list[P]:
     """Return the plans with `--override` applied."""
     return [msgspec.structs.replace(plan, findings=with_overrides(plan.findings, session.flags.override)) for plan in plans]
 

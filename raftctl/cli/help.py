@@ -320,7 +320,7 @@ def _cluster_is_etcd(ctx: Any) -> bool:
             endpoint=_values_of(("--endpoint", "--endpoints", "-e"), words),
         )
         return Settings(flags).engine is Engine.ETCD
-    except (CtlError, ValueError):
+    except CtlError, ValueError:
         return False
 
 

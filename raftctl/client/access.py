@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raft_engine.common.system.file_stamp import Stamp, stamp_of
 from raftctl.client.http_types import Tls
@@ -13,10 +13,8 @@ from raftctl.client.tls import LoadedTls, load_tls
 from raftctl.config.settings import read_token
 from raftctl.errors import CtlError
 
-T = TypeVar("T")
 
-
-class FromFiles(Generic[T]):
+class FromFiles[T]:
     """A value that is loaded from files at its first use. Threads may share it, and it has no lock for a fork to copy.
 
     Args:
@@ -54,7 +52,7 @@ class FromFiles(Generic[T]):
             if not all(path.is_file() for path in self._paths):  # a pipe can be read only once
                 return
             new = self._load()
-        except (CtlError, OSError):
+        except CtlError, OSError:
             return
         self._loaded = stamps, new
         self.version += new != old

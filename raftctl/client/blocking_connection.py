@@ -56,7 +56,7 @@ class BlockingConnection:
         request = exchange.build_request(exchange.trace)
         try:
             return self._pool.handle_request(request)
-        except (httpx.NetworkError, httpx.RemoteProtocolError):
+        except httpx.NetworkError, httpx.RemoteProtocolError:
             if not exchange.may_repeat:
                 raise
         return self._pool.handle_request(request)

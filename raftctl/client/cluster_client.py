@@ -14,7 +14,7 @@ import calendar
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -39,8 +39,6 @@ from raftctl.cluster.models import Address, EngineRun, Expect, LogId, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, or_error
-
-T = TypeVar("T")
 
 _PEER_WAIT_S: Final = 2.0
 """How long a node waits for a peer that it probes."""
@@ -149,7 +147,7 @@ class HttpClusterClient:
         replies = self._get_each(nodes, "/metrics", bytes, within_s=self._http.poll_timeout_s)
         return {node: one for node, one in replies.items() if isinstance(one, bytes)}
 
-    def _get_each(
+    def _get_each[T](
         self,
         nodes: Sequence[int],
         path: str,
@@ -411,7 +409,7 @@ class HttpClusterClient:
         full_body = {**body, **_expectation(expect)}
         return self._call_leader("POST", _with_wait(path, wait_s), models.ActionReply, full_body, wait_s=wait_s)
 
-    def _call(
+    def _call[T](
         self,
         node: int,
         method: str,
@@ -425,7 +423,7 @@ class HttpClusterClient:
         url = self._nodes.url_of(node)
         return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
 
-    def _call_leader(
+    def _call_leader[T](
         self, method: str, path: str, kind: type[T], body: Mapping[str, object] | None = None, *, wait_s: float = 0.0
     ) -> T:
         """Return the decoded reply of the leader. One redirect is followed."""

@@ -6,13 +6,10 @@ import queue
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftctl.client.transport import in_background
 from raftctl.errors import CtlError, or_error
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 ALONE_S: Final = 0.1
 """How long to wait for a better answer once there is one that will do."""
@@ -20,7 +17,7 @@ AT_ONCE_MAX: Final = 32
 """Further calls wait for a free thread; clusters seldom have more than nine nodes."""
 
 
-class ParallelCalls(Generic[T, R]):
+class ParallelCalls[T, R]:
     """Calls `ask` for several items at once. `next` returns the results in the order of their arrival.
 
     More items may be added meanwhile, and no call has to be awaited.
@@ -74,7 +71,7 @@ class ParallelCalls(Generic[T, R]):
             self._outcomes.put(error)
 
 
-def call_all(ask: Callable[[T], R], items: Sequence[T]) -> list[R]:
+def call_all[T, R](ask: Callable[[T], R], items: Sequence[T]) -> list[R]:
     """Return the results, in the order of the items."""
     numbered: ParallelCalls[int, R] = ParallelCalls(lambda number: ask(items[number]))
     numbered.add(range(len(items)))
@@ -82,7 +79,7 @@ def call_all(ask: Callable[[T], R], items: Sequence[T]) -> list[R]:
     return [results[number] for number in range(len(items))]
 
 
-def ask_each(ask: Callable[[T], R], items: Sequence[T]) -> dict[T, R | CtlError]:
+def ask_each[T, R](ask: Callable[[T], R], items: Sequence[T]) -> dict[T, R | CtlError]:
     """Return the result of each item, or its error."""
 
     return dict(zip(items, call_all(lambda item: or_error(ask, item), items), strict=True))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -17,8 +17,6 @@ from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.node_hints import advice_of
 from raftctl.errors import CtlError
 from raftctl.text import printable
-
-T = TypeVar("T")
 
 _PACKED: Final = "application/vnd.msgpack"
 _CHECK_ENDPOINTS: Final = Advice("check the endpoints", Command("context list"))
@@ -36,7 +34,7 @@ with signals.deferred():
     msgspec.json.Decoder(tuple[NodeStatus, models.Problem, models.KeyPage, models.ChangeList, models.WriteReply])
 
 
-def decoded(reply: Reply, kind: type[T], where: str) -> T:
+def decoded[T](reply: Reply, kind: type[T], where: str) -> T:
     """Return the JSON of a successful reply as `kind`. If `kind` is `bytes`, return the body unchanged."""
     require_success(reply, where)
     if kind is bytes:
@@ -56,7 +54,7 @@ def key_page(body: bytes) -> models.KeyPage:
         raise not_an_endpoint("the node", str(error)) from error
 
 
-def converted(raw: object, kind: type[T], where: str) -> T:
+def converted[T](raw: object, kind: type[T], where: str) -> T:
     try:
         with signals.deferred():
             return msgspec.convert(raw, kind, strict=False)
@@ -127,7 +125,7 @@ def _has_form_of_node_reply(reply: Reply, method: str, path: str) -> bool:
         return has_revision and not is_html
     try:
         msgspec.json.decode(reply.body, type=models.WriteReply)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return False
     return True
 
@@ -143,7 +141,7 @@ def problem_of(reply: Reply) -> models.Problem | None:
         raw = msgspec.json.decode(reply.body)
         fields = {name: value for name, value in raw.items() if value is not None}
         problem = msgspec.convert(fields, models.Problem, strict=False)
-    except (msgspec.MsgspecError, UnicodeDecodeError, AttributeError):
+    except msgspec.MsgspecError, UnicodeDecodeError, AttributeError:
         return None
     return problem if problem.type.startswith(PROBLEM_TYPE_PREFIX) else None
 
@@ -152,7 +150,7 @@ def decode_status(reply: Reply) -> NodeStatus | None:
     """Return the status in a reply, if it has one. Thread-safe."""
     try:
         return msgspec.json.decode(reply.body, type=NodeStatus, strict=False) if reply.status == HTTPStatus.OK else None
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return None
 
 

@@ -162,7 +162,7 @@ class UnconfirmedChanges:
 def operator() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return "unknown"
 
 

@@ -30,5 +30,5 @@ def holder_in(value: bytes) -> LockHolder | None:
     try:
         with signals.deferred():
             return msgspec.json.decode(value, type=LockHolder)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return None

@@ -44,7 +44,7 @@ def complete_nodes(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]
             candidates = _members_of_etcd(settings.context)
         else:
             candidates = _nodes_with_states(session.client_of(settings.endpoints).observe())
-    except (CtlError, OSError, ValueError):
+    except CtlError, OSError, ValueError:
         return []
     return [(word, description) for word, description in candidates if word.startswith(incomplete)]
 

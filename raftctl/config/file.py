@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -25,7 +25,6 @@ DRIVERS: Final = ("http", "local", "command", "manual", "ssh")
 _UNKNOWN: Final = re.compile(r"unknown field `([^`]+)`")
 _MISSING: Final = re.compile(r"missing required field `([^`]+)`")
 _TIMES: Final = frozenset({"timeout", "request-timeout", "time-limit", "backup-max-age"})
-T = TypeVar("T")
 
 
 class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fields=True):
@@ -190,7 +189,7 @@ def _node(node_id: str, written: object, where: str) -> tuple[int, NodeEntry]:
     return int(node_id), node
 
 
-def _converted(written: object, kind: type[T], where: str) -> T:
+def _converted[T](written: object, kind: type[T], where: str) -> T:
     """Return a table as `kind`.
 
     Raises:

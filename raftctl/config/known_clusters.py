@@ -167,5 +167,5 @@ def _is_at(url: str, endpoint: str) -> bool:
 def _read() -> dict[str, KnownCluster]:
     try:
         return msgspec.json.decode(read_bytes(state_path() / _FILE, _BYTES_MAX), type=dict[str, KnownCluster])
-    except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
+    except OSError, msgspec.MsgspecError, UnicodeDecodeError:
         return {}

@@ -16,7 +16,7 @@ import functools
 import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
@@ -31,8 +31,6 @@ from raftctl.config.node_drivers import driver_of, is_of_etcd
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import read_text
 from raftctl.errors import CtlError, usage
-
-Choice = TypeVar("Choice", bound=enum.StrEnum)
 
 REQUEST_TIMEOUT_S: Final = 5.0
 TLS_FILES: Final = ("cacert", "cert", "key")
@@ -705,7 +703,7 @@ def _no_cluster(engine: Engine) -> CtlError:
     return CtlError("config", "no cluster was chosen: there is no current context and no endpoint", hint=steps)
 
 
-def _one_of(kind: type[Choice], written: Written) -> Choice:
+def _one_of[Choice: enum.StrEnum](kind: type[Choice], written: Written) -> Choice:
     """Return the member of an enumeration, ignoring upper and lower case.
 
     Raises:

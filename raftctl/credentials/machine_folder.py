@@ -133,7 +133,7 @@ def machine_in(folder: Path) -> Machine | None:
         addresses = settings["listen"] | settings.get("advertise", {})
         machine = parse_machine(f"{settings['node_id']}={addresses['management'].removeprefix('https://')}")
         return machine._replace(raft_port=int(addresses["raft"].rpartition(":")[2]))
-    except (OSError, ValueError, LookupError, TypeError, AttributeError, CtlError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError, CtlError:
         return None
 
 

@@ -172,7 +172,7 @@ def _parse_endpoints(endpoints: str | Sequence[str], *, has_secret: bool) -> lis
         return endpoint_urls(endpoints, has_secret=has_secret)
     except ValueError as error:
         raise ConfigError(str(error)) from None
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         raise TypeError("endpoints must be a str, or a list of str") from None
 
 

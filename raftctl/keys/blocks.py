@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from types import TracebackType
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raft_engine.common.system.forks import PerProcess
 from raft_engine.common.ttl_keys import TTL_MAX_S
@@ -28,15 +28,13 @@ from raftctl.keys.store import Store
 from raftctl.keys.threads import run
 from raftctl.keys.values import check_seconds
 
-T = TypeVar("T")
-
 _holders: Final[set[tuple[Store, bytes, int, object]]] = set()
 """The client, the key, the process, and the thread or task of each lock that a block holds."""
 _locks: Final = PerProcess(set[KeyLock])
 """The locks that blocks hold, and those that became overdue less than one ttl ago."""
 
 
-class AsyncBlock(Generic[T]):
+class AsyncBlock[T]:
     """A block that warns if it is never entered, because its caller may believe that it has the key."""
 
     def __init__(self, call: str, block: AbstractAsyncContextManager[T]) -> None:
@@ -106,7 +104,7 @@ async def registered(store: Store, key: bytes, value: bytes, ttl_s: float) -> As
 
 
 @asynccontextmanager
-async def locked(
+async def locked[T](
     store: Store,
     key: bytes,
     ttl_s: float,
@@ -176,7 +174,7 @@ async def _release(lease: Lease, driver: Driver) -> None:
             work.close()
     try:
         await finish()
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         await finish()
         raise
 

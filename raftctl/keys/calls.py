@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from http import HTTPStatus
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -40,8 +40,6 @@ from raftctl.keys.driver import Driver
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.retries import BALANCER_TRIES, Call, Position, Retries, TooLateError, is_worth_repeating
 
-T = TypeVar("T")
-
 POSITION_AGE_MAX_S: Final = 10.0
 """After this time without a reply, a write first asks for the present revision. An old one would make retries look late."""
 _PAUSE_MIN_S: Final = 0.001
@@ -57,7 +55,7 @@ def new_request_id() -> str:
 
 
 @dataclass(slots=True, repr=False)
-class Request(Generic[T]):
+class Request[T]:
     """What a call asks.
 
     Attributes:
@@ -107,7 +105,7 @@ class Caller:
     verbose: bool = False
     _learns_until: float = field(default=-math.inf, init=False)
 
-    async def ask(self, request: Request[T], call: Call) -> T:
+    async def ask[T](self, request: Request[T], call: Call) -> T:
         """Return the result of a request.
 
         Raises:
@@ -200,7 +198,7 @@ class Caller:
         self.identity.learn(statuses, is_sure=self.saves_identity)
         return self.identity.id != before
 
-    async def _attempt(self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
+    async def _attempt[T](self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
         if call.attempts:
             retries.check_time(self.driver.now())
         call.attempts += 1
@@ -286,14 +284,14 @@ class Caller:
         if lacks_verdict(reply) and problem_of(reply) is None and not may_allow_only_writes:
             raise failure(reply, url)
 
-    async def _send(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
+    async def _send[T](self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
         call.sent_at = self.driver.now()
         reply = await self._exchange(url, request, call, retries)
         self._note_reply(url, reply, call)
         retries.note_retry_after(url, reply, self.driver.now())
         return reply
 
-    async def _exchange(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
+    async def _exchange[T](self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
         """Return the reply to one request, whatever its status."""
         method, path = request.method, add_time_limits(request, retries, self.driver.now())
         tls = None if is_plain(url) else self.access.tls.last()
@@ -321,7 +319,7 @@ class Caller:
             raise of_tls or missing_reply(error, method, url + path if was_change_sent else url) from error
         return reply
 
-    def _headers(self, url: str, request: Request[T], call: Call) -> dict[str, str]:
+    def _headers[T](self, url: str, request: Request[T], call: Call) -> dict[str, str]:
         headers = {"user-agent": "raftctl"} | self.access.headers_for(url)
         if (cluster := call.cluster or self.identity.id or self.endpoints.cluster_at(url)) and request.path != _STATUS:
             headers["x-raft-cluster"] = cluster
@@ -345,7 +343,7 @@ def _ignore_reply(_reply: Reply, _url: str) -> None:
     """Stand in for the decoding of a request whose reply is read directly."""
 
 
-def add_time_limits(request: Request[T], retries: Retries, now: float) -> str:
+def add_time_limits[T](request: Request[T], retries: Retries, now: float) -> str:
     """Return the path with the node's time limits.
 
     A node holds a write while it knows no leader. Its refusal must arrive in time, or the outcome would be unknown.

@@ -10,12 +10,10 @@ import math
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt
-
-T = TypeVar("T")
 
 CALLS_AT_ONCE: Final = 32
 
@@ -87,7 +85,7 @@ class Driver(Protocol):
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task: ...
 
-    async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
+    async def shielded[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` to its end, even if the caller is cancelled."""
 
     async def run_blocking(self, work: Callable[[], None]) -> None:

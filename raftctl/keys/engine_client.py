@@ -10,7 +10,6 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 from urllib.parse import urlencode
 
 import msgspec
@@ -32,8 +31,6 @@ from raftctl.keys.retries import Call, Retries
 from raftctl.keys.store import Store
 from raftctl.keys.threads import CommandDriver, run
 
-T = TypeVar("T")
-
 
 @dataclass(repr=False, kw_only=True)
 class _CommandCaller(Caller):
@@ -51,7 +48,7 @@ class _CommandCaller(Caller):
     nodes: Discovery
     before_write: Callable[[str], None] | None = None
 
-    async def _attempt(self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
+    async def _attempt[T](self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
         self.nodes.admit(self.members.statuses.copy().values())  # a late probe may add to them meanwhile
         if request.is_write and not call.may_be_written and self.before_write is not None:
             begun = self.driver.now()
@@ -59,7 +56,7 @@ class _CommandCaller(Caller):
             retries.ends_at += self.driver.now() - begun
         return await super()._attempt(url, request, call, retries)
 
-    async def _exchange(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
+    async def _exchange[T](self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
         headers = dict(request.headers)
         if request.is_write:
             headers["idempotency-key"] = call.request_id
@@ -156,7 +153,7 @@ class EngineClient(HttpClusterClient):
                     self._members.move_to_end(url)  # if it was not awaited, it may only be slower
         nodes.identity.check_is_one()
 
-    def _ask(self, request: Request[T], call: Call | None, request_id: str = "") -> T:
+    def _ask[T](self, request: Request[T], call: Call | None, request_id: str = "") -> T:
         self._learn_cluster()
         call = call or Call(0.0, request_id=request_id)
         call.left_s = self._http.deadline.left_s

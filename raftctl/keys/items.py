@@ -28,7 +28,7 @@ def new_listing(store: Store, prefix: bytes, new_call: Callable[[], Call]) -> Li
     return Listing(Cursor(store, prefix, new_call, is_prefix=True, cluster=""), Source(read_page, store.page_keys))
 
 
-async def _read_pages(listing: Listing) -> AsyncGenerator[KeyPage, None]:
+async def _read_pages(listing: Listing) -> AsyncGenerator[KeyPage]:
     with public_errors(is_read=True), closing(listing):
         try:
             await listing.read()
@@ -64,7 +64,7 @@ class Items:
         self._items.close()
 
 
-def _items(listing: Listing) -> Generator[Item, None, None]:
+def _items(listing: Listing) -> Generator[Item]:
     for page in iterate(_read_pages(listing)):
         for key, value, revision in page.rows:
             yield Item(as_text(key), value, revision)
@@ -93,7 +93,7 @@ class AsyncItems:
         await self._items.aclose()
 
 
-async def _async_items(listing: Listing, store: Store) -> AsyncGenerator[Item, None]:
+async def _async_items(listing: Listing, store: Store) -> AsyncGenerator[Item]:
     async with aclosing(_read_pages(listing)) as pages:
         async for page in pages:
             for key, value, revision in page.rows:

@@ -200,7 +200,7 @@ class Listing:
         self._cursor.note_answer(call)
         return page
 
-    async def pages(self) -> AsyncGenerator[KeyPage, None]:
+    async def pages(self) -> AsyncGenerator[KeyPage]:
         """Yield the rows in order. A listing without rows has one empty page."""
         key_count = 0
         after = b""
@@ -218,7 +218,7 @@ class Listing:
         if not key_count:
             yield KeyPage()
 
-    async def _with_changes(self, page: KeyPage, after: bytes) -> AsyncGenerator[KeyPage, None]:
+    async def _with_changes(self, page: KeyPage, after: bytes) -> AsyncGenerator[KeyPage]:
         """Yield the rows from `after` to the end of a page, as they are at the listing's revision."""
         listed, ttls = page.rows, page.ttls()
         rows: list[Row] = []
@@ -259,7 +259,7 @@ class Listing:
         return rows[0]
 
 
-async def rows_to_follow(store: Store, cursor: Cursor) -> AsyncGenerator[list[Row], None]:
+async def rows_to_follow(store: Store, cursor: Cursor) -> AsyncGenerator[list[Row]]:
     """Move a cursor to the present, and yield the keys that its later changes apply to."""
     cursor.revision = await cursor.present_revision()
     with closing(Listing(cursor, Source(store.page, store.page_keys, is_followed=True))) as listing:

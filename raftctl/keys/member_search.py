@@ -191,7 +191,7 @@ class MemberSearch:
             if is_in_doubt and self._get(url, "/livez", {"x-raft-cluster": self.cluster}).status != HTTPStatus.OK:
                 return None
             return self._get(url, "/v1/status", with_token)
-        except (ValueError, CtlError, NotSentError, NoReplyError):
+        except ValueError, CtlError, NotSentError, NoReplyError:
             return None
         finally:
             self.driver.disconnect(url)

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from raft_engine.common.net.pool import Pool
 from raft_engine.common.system.forks import PerProcess
 from raftctl.client.transport import Exchange, Route
 
-P = TypeVar("P", bound=Pool)
 
-
-class Pools(Generic[P]):
+class Pools[P: Pool]:
     """Threads share the pools without a lock, because a lost update only costs a connection. A forked child has its own."""
 
     def __init__(self, create: Callable[[Route], P]) -> None:

@@ -187,7 +187,7 @@ def _revision(reply: Reply, url: str) -> int:
     require_success(reply, url)
     try:
         revision = msgspec.json.decode(reply.body, type=WriteReply).revision
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         revision = 0
     if not revision:
         raise CtlError("unclear_answer", f"{url} answered a write with status {reply.status}, but without a revision")

@@ -7,7 +7,7 @@ import math
 import time
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from raft_engine.common.net.awaited_pool import AwaitedPool
 from raft_engine.common.system.forks import PerProcess
@@ -17,8 +17,6 @@ from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt, Exchange
 from raftctl.keys.driver import Event, FairSemaphore, Task
 from raftctl.keys.pools import Pools
-
-T = TypeVar("T")
 
 
 class _Event:
@@ -76,7 +74,7 @@ class AsyncioDriver:
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(asyncio.create_task(work, name=name))
 
-    async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
+    async def shielded[T](self, work: Coroutine[Any, Any, T]) -> T:
         task = asyncio.create_task(work)
         try:
             return await asyncio.shield(task)

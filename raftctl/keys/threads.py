@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from types import TracebackType
-from typing import Any, ClassVar, Final, Generic, TypeVar, cast
+from typing import Any, ClassVar, Final, cast
 
 from raft_engine.common.net.pool import BlockingPool
 from raft_engine.common.system.forks import PerProcess
@@ -22,13 +22,11 @@ from raftctl.client.transport import Attempt, Exchange, load_httpx
 from raftctl.keys.driver import Event, FairSemaphore, Task
 from raftctl.keys.pools import Pools
 
-T = TypeVar("T")
-
 _STOP_S: Final = 0.1
 """How long `stop` waits for a thread. One that is connecting cannot be interrupted, but sends nothing afterwards."""
 
 
-def run(step: Awaitable[T]) -> T:
+def run[T](step: Awaitable[T]) -> T:
     """Return the result of a step that awaits only a `ThreadDriver`."""
     try:
         step.__await__().send(None)
@@ -37,7 +35,7 @@ def run(step: Awaitable[T]) -> T:
     raise AssertionError("a step has awaited something other than its driver")
 
 
-def iterate(steps: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+def iterate[T](steps: AsyncGenerator[T]) -> Generator[T]:
     """Yield the items of a generator that awaits only a `ThreadDriver`."""
     try:
         while True:
@@ -48,12 +46,12 @@ def iterate(steps: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         run(steps.aclose())
 
 
-def entered(block: contextlib.AbstractAsyncContextManager[T]) -> contextlib.AbstractContextManager[T]:
+def entered[T](block: contextlib.AbstractAsyncContextManager[T]) -> contextlib.AbstractContextManager[T]:
     """Return the blocking form of a context manager that awaits only a `ThreadDriver`."""
     return _Entered(block)
 
 
-class _Entered(Generic[T]):
+class _Entered[T]:
     def __init__(self, block: contextlib.AbstractAsyncContextManager[T]) -> None:
         self._block = block
 
@@ -183,7 +181,7 @@ class ThreadDriver:
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
         return _Task(work, name)
 
-    async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
+    async def shielded[T](self, work: Coroutine[Any, Any, T]) -> T:
         before = _current.set(None)
         try:
             return await work

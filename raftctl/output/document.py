@@ -136,7 +136,7 @@ def as_lines(values: Sequence[object], opening: str, closing: str) -> str:
 def _encoded(value: object, indent: int | None) -> str:
     try:
         return msgspec.json.format(msgspec.json.encode(value), indent=indent or 0).decode()
-    except (UnicodeEncodeError, TypeError):  # msgspec refuses lone surrogates and subclasses of built-in types
+    except UnicodeEncodeError, TypeError:  # msgspec refuses lone surrogates and subclasses of built-in types
         return json.dumps(_with_null_for_infinity(value), indent=indent, ensure_ascii=False)
 
 

@@ -48,7 +48,7 @@ def _piped_stdout() -> int | None:
     try:
         output = sys.stdout.fileno()
         mode = os.fstat(output).st_mode
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return output if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) else None
 

@@ -504,5 +504,5 @@ def terminal_columns(stream: TextIO) -> int:
         return int(named)
     try:
         return os.get_terminal_size(stream.fileno()).columns or 80
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 80

@@ -88,7 +88,7 @@ class _Stderr(_Guarded):
             return
         try:
             operation()
-        except (OSError, ValueError):  # ValueError: it was closed
+        except OSError, ValueError:  # ValueError: it was closed
             self._is_lost = True
             _redirect_to_null(self._stream)
 

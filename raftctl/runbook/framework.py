@@ -73,7 +73,7 @@ import functools
 import hashlib
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, ClassVar, Final, NamedTuple, TypeVar, get_type_hints
+from typing import Any, ClassVar, Final, NamedTuple, get_type_hints
 
 import msgspec
 
@@ -100,8 +100,6 @@ from raftctl.runbook.past_runs import PastRun, remember
 from raftctl.runbook.state import Facts, State, changes, facts_of, shared, state_of
 from raftctl.session import Session
 from raftctl.text import listed, node_list, printable
-
-T = TypeVar("T")
 
 Rules = Callable[["Run", Observation], Sequence[Finding]]
 """A function that returns the rules that a step needs now. It only reads, and may be called at any time of the run."""
@@ -608,7 +606,7 @@ class Run:
             self.output.say("do not carry out the request above: it is no longer safe")
             raise
 
-    def wait(self, holds: Callable[[], T | None], seconds: float, otherwise: str, *, guarded: bool = False) -> T:
+    def wait[T](self, holds: Callable[[], T | None], seconds: float, otherwise: str, *, guarded: bool = False) -> T:
         """Poll until `holds()` returns a true value, and return that value.
 
         Raises:

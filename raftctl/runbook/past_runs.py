@@ -171,5 +171,5 @@ def _read(session: Session, consistency: str) -> list[PastRun]:
     try:
         # A time without a zone cannot be compared with the cluster's time.
         return [one for one in msgspec.json.decode(found.value, type=list[PastRun]) if one.at.tzinfo]
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return []  # a value that cannot be decoded counts as no entries

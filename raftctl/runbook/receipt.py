@@ -65,7 +65,7 @@ def check_receipt(run: RunFile) -> dict[str, Any] | None:
         return None
     try:
         head = json.loads(data)["journal"]["head_sha256"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         head = None
     return {"path": str(path), "sha256": hashlib.sha256(data).hexdigest(), "matches": head == run.head}
 

@@ -14,7 +14,7 @@ object, whose fields are called *facts*. Each record of a journal can add facts.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -54,9 +54,6 @@ class State(msgspec.Struct, kw_only=True):
     evidence: str | None = None
 
 
-S = TypeVar("S", bound=State)
-
-
 def facts_of(state: State) -> Facts:
     """Return a state as journals hold it."""
     facts: Facts = {}
@@ -68,7 +65,7 @@ def facts_of(state: State) -> Facts:
     return facts
 
 
-def state_of(facts: Mapping[str, Any], kind: type[S]) -> S:
+def state_of[S: State](facts: Mapping[str, Any], kind: type[S]) -> S:
     """Return the state in the facts of a journal or a lock. Unknown facts are ignored.
 
     Raises:

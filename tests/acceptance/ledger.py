@@ -165,6 +165,6 @@ def put(connection: http.client.HTTPConnection, key: str, value: bytes) -> tuple
         reply = connection.getresponse()
         body = reply.read()
         leader = (json.loads(body).get("leader") or {}).get("management", "") if reply.status == 421 else ""
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return 0, ""
     return reply.status, leader.removeprefix("http://")

@@ -51,7 +51,7 @@ def _children(node: ast.AST) -> Iterator[tuple[Step, Any]]:
 
 def _differs(old: Any, new: Any) -> bool:
     if isinstance(old, list) and isinstance(new, list):
-        return len(old) != len(new) or any(map(_differs, old, new))
+        return len(old) != len(new) or any(map(_differs, old, new, strict=False))
     if isinstance(old, ast.AST) and type(old) is type(new):
         return any(_differs(getattr(old, field), getattr(new, field)) for field in old._fields)
     return old != new

@@ -186,7 +186,7 @@ def test_a_damaged_stream_is_damaged_or_harmless_but_never_another_exception(dat
     store = new_store()
     try:
         store.restore([bytes(stream)], log.store.last_applied)
-    except (Damaged, NewerFormat):
+    except Damaged, NewerFormat:
         assert store.key_count == 0
     else:
         assert store.key_count == 5

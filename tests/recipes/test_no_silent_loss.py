@@ -255,7 +255,7 @@ class Life:
     def start(self, node, cls):
         try:
             machine = self.cluster.restarted(cls, self.snapshots[node])
-        except (UnknownCall, Damaged):
+        except UnknownCall, Damaged:
             return False
         self.running[node], self.cluster.nodes[node] = cls, machine
         self.cluster._announce()

@@ -75,7 +75,7 @@ def with_threads() -> None:
                 with keys.lock(LOCK) as lock:
                     while not lock.wait_lost(PAUSE_S):
                         record(holds=lock.token)
-            except (LockLost, ForwardToLeader):
+            except LockLost, ForwardToLeader:
                 traceback.print_exc()
 
     def exit_after(work: Callable[[], None]) -> None:
@@ -109,7 +109,7 @@ async def with_asyncio() -> None:
                     while True:
                         record(holds=lock.token)
                         await asyncio.sleep(PAUSE_S)
-            except (LockLost, ForwardToLeader):
+            except LockLost, ForwardToLeader:
                 traceback.print_exc()
 
     async with AsyncKeys(URL, **ACCESS) as keys, keys.register(INSTANCE, FORM), asyncio.TaskGroup() as tasks:

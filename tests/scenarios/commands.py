@@ -118,7 +118,7 @@ def _named_or_all_actors(cluster: Cluster, words: Sequence[str]) -> list[Actor]:
 def _actor(cluster: Cluster, word: str) -> Actor:
     try:
         return cluster.actors[int(word)]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise ScenarioError(f"{word!r} is not a node; there are {sorted(cluster.actors)}") from None
 
 

@@ -85,7 +85,7 @@ def report(node: SimNode) -> dict | None:
         restored = restore_node(data_dir.log, data_dir.snapshots, machine)
         identity = data_dir.identity
         data_dir.close()
-    except (RaftError, OSError):
+    except RaftError, OSError:
         return None
     snapshot = restored.snapshot
 

@@ -108,7 +108,7 @@ def test_random_bytes_as_a_segment_are_understood_or_refused(data):
     assert scan.end >= SEGMENT_HEADER_BYTES
     try:
         decode_segment_header(data, "file")
-    except (Damaged, NewerFormat):
+    except Damaged, NewerFormat:
         return
 
 
@@ -118,7 +118,7 @@ def test_random_bytes_as_a_segment_are_understood_or_refused(data):
 def test_a_damaged_segment_is_loaded_or_refused(data, is_newest):
     try:
         load_segment(data, Path("00000000000000000001.seg"), None, LogMarks(), is_newest=is_newest)
-    except (Damaged, NewerFormat):
+    except Damaged, NewerFormat:
         return
 
 
@@ -140,7 +140,7 @@ def test_a_damaged_snapshot_is_refused(data):
 def test_random_bytes_as_a_snapshot_are_refused(data):
     try:
         read_meta(reader(data), len(data), "file")
-    except (Damaged, NewerFormat):
+    except Damaged, NewerFormat:
         return
     raise AssertionError("read a snapshot from random bytes")
 
@@ -150,7 +150,7 @@ def test_random_bytes_as_identity_marks_or_slot_are_refused(data):
     assert decode_slot(b"RAFTHARD", data, "file") is None
     try:
         decode_identity(data, "file")
-    except (Damaged, NewerFormat):
+    except Damaged, NewerFormat:
         pass
     else:
         raise AssertionError("read an identity from random bytes")

@@ -46,7 +46,7 @@ def identity_in(directory: Path) -> dict[str, Any]:
     """Return the fields of a directory's identity. There are none if the file is missing or damaged."""
     try:
         identity = json.loads((directory / _IDENTITY).read_bytes())["identity"]
-    except (FileNotFoundError, NotADirectoryError, ValueError, LookupError, TypeError):
+    except FileNotFoundError, NotADirectoryError, ValueError, LookupError, TypeError:
         return {}
     return identity if isinstance(identity, dict) else {}
 

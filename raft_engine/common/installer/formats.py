@@ -47,5 +47,5 @@ def _problems(environment: Path, data: Path) -> list[dict[str, Any]] | None:
     report = run("sudo", "-u", SERVICE_USER, environment / "bin/raft-engine", "inspect", data, "-o", "json", check=False)
     try:
         return list(json.loads(report)["problems"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return None

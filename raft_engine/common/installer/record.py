@@ -90,7 +90,7 @@ def load_record() -> Record:
             values["previous"] = Previous(**_fields_of(values["previous"], Previous))
         origins = dict(values.get("origins", {}))
         values["origins"] = {name: [Origin(**_fields_of(one, Origin)) for one in origins[name]] for name in origins}
-    except (FileNotFoundError, ValueError, TypeError):
+    except FileNotFoundError, ValueError, TypeError:
         return Record()
     return Record(**values)
 

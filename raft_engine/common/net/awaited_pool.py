@@ -215,7 +215,7 @@ def _system_tls() -> ssl.SSLContext:
     return ssl.create_default_context()
 
 
-async def _session_of_loop(tls: ssl.SSLContext | None, *, has_proxy: bool) -> AsyncGenerator[aiohttp.ClientSession, None]:
+async def _session_of_loop(tls: ssl.SSLContext | None, *, has_proxy: bool) -> AsyncGenerator[aiohttp.ClientSession]:
     """Yield a session, whose connections are closed when this generator is dropped or its event loop shuts down."""
     async with _Connector(tls, has_proxy=has_proxy) as connector:
         session = aiohttp.ClientSession(

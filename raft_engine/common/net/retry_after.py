@@ -22,5 +22,5 @@ def retry_after_s(headers: Mapping[str, str]) -> float:
     try:
         present = parsedate_to_datetime(date).timestamp() if (date := headers.get("date")) else time.time()
         return min(max(parsedate_to_datetime(text).timestamp() - present, 0.0), _MAX_S)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0

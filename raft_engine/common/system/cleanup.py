@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import ParamSpec
-
-P = ParamSpec("P")
 
 
 @contextmanager
-def on_error(clean_up: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Iterator[None]:
+def on_error[**P](clean_up: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Iterator[None]:
     """Call `clean_up` if the block raises any exception, even `KeyboardInterrupt`, and raise that exception again."""
     try:
         yield

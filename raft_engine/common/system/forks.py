@@ -10,9 +10,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 _files: dict[int, os.stat_result] = {}
 """The file of each descriptor. No item is ever removed, because a reused descriptor is recognised
@@ -22,7 +19,7 @@ _ancestors: list[int] = []
 """The length of this list distinguishes this process from an ancestor that had the same process id."""
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value that each process creates at its first use."""
 
     def __init__(self, create: Callable[[], T]) -> None:

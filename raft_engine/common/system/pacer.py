@@ -26,11 +26,9 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final
 
 from raft_engine.common.system.durable import blocks_read
-
-T = TypeVar("T")
 
 IDLE_AFTER_S: Final = 0.05
 """After this time without a write or a read, the node counts as idle."""
@@ -168,7 +166,7 @@ def is_reading() -> bool:
     return time.monotonic() - ReadPacer.progressed_at < READ_STEP_MAX_S
 
 
-def paced(steps: Iterable[T], pacer: Pacer | None = None) -> Iterator[T]:
+def paced[T](steps: Iterable[T], pacer: Pacer | None = None) -> Iterator[T]:
     """Yield `steps`, with a pacer between them, by default a `ReadPacer`. A step includes the work of the consumer."""
     pacer = pacer or ReadPacer()
     for step in steps:

@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class Tasks(set[asyncio.Task[Any]]):
     """Holds tasks until they are done. An event loop has only weak references to its tasks."""
 
-    def start(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         task = asyncio.create_task(work, name=name)
         self.add(task)
         task.add_done_callback(self.discard)
@@ -35,7 +33,7 @@ async def wait_set(event: asyncio.Event, timeout_s: float | None) -> bool:
     return False
 
 
-def settle(future: asyncio.Future[T], result: T) -> None:
+def settle[T](future: asyncio.Future[T], result: T) -> None:
     """Set the result of a future, unless the future already has one or was cancelled."""
     if not future.done():
         future.set_result(result)

@@ -15,10 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from queue import Empty, SimpleQueue
 from threading import RLock, Thread
-from typing import Any, ParamSpec, TypeVar
-
-T = TypeVar("T")
-P = ParamSpec("P")
+from typing import Any
 
 THREADS_PER_LOOP = 16
 _workers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Workers] = weakref.WeakKeyDictionary()
@@ -43,7 +40,7 @@ class Workers(ThreadPoolExecutor):
         self._gate = RLock()  # the garbage collector may call `shutdown` in any thread
         self._is_over = False
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         with self._gate:
             if self._is_over:
@@ -67,7 +64,7 @@ class Workers(ThreadPoolExecutor):
             if not self._started:
                 raise
 
-    def call(self, function: Callable[[], T]) -> asyncio.Future[T]:
+    def call[T](self, function: Callable[[], T]) -> asyncio.Future[T]:
         """Submit a call for the running event loop, which need not await the result."""
         future = asyncio.wrap_future(self.submit(function))
         # Retrieve the exception, or asyncio would log it if the future is never awaited.
@@ -112,7 +109,7 @@ class Workers(ThreadPoolExecutor):
             return
 
 
-async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+async def in_thread[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Do what `asyncio.to_thread` does, in threads that only the engines of this event loop use."""
     loop = asyncio.get_running_loop()
     context = contextvars.copy_context()
@@ -123,7 +120,7 @@ async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwar
     return await loop.run_in_executor(_workers[loop], lambda: context.run(function, *args, **kwargs))
 
 
-async def finish_in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+async def finish_in_thread[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Do what `in_thread` does, but let a cancellation wait for the call, so that its files are not released under it."""
     work = asyncio.ensure_future(in_thread(function, *args, **kwargs))
     try:
@@ -138,7 +135,7 @@ def release_threads() -> None:
         workers.shutdown(wait=False)
 
 
-def in_daemon_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
+def in_daemon_thread[T](function: Callable[[], T], name: str) -> asyncio.Future[T]:
     """Start a call that may never return, in a thread that nothing else needs or waits for."""
     workers = Workers(1, name)
     future = workers.call(function)

@@ -96,8 +96,8 @@ class Builder:
             fields[0::4] = keys
             fields[1::4] = values
             fields[2::4] = revisions
-            key_crcs = map(crc32, keys, revisions)  # `crc32` uses only the low 32 bits of its start value
-            fields[3::4] = map(crc32, values, key_crcs)  # the same as `item_crc`
+            key_crcs = map(crc32, keys, revisions, strict=False)  # `crc32` uses only the low 32 bits of its start value
+            fields[3::4] = map(crc32, values, key_crcs, strict=False)  # the same as `item_crc`
             self._connection.execute(insert(len(keys)), fields)
             self.data_bytes += sum(map(len, keys)) + sum(map(len, values))
         self.key_count += len(rows)

@@ -36,7 +36,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raft_engine.common.system.durable import blocks_read
 from raft_engine.common.ttl_keys import RECORD_PREFIX
@@ -77,8 +77,6 @@ from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.metrics import Alarm
-
-T = TypeVar("T")
 
 ALARM_BYTES: Final = 32 * 1024 * 1024
 ALARM_AFTER_S: Final = 10.0
@@ -556,7 +554,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def count_with_prefix(self, prefix: bytes, after: bytes = b"") -> int:
         return self._read_span(prefix, after, Span.count)
 
-    def _read_span(self, prefix: bytes, after: bytes, read: Callable[[Span], T], *other_prefixes: bytes) -> T:
+    def _read_span[T](self, prefix: bytes, after: bytes, read: Callable[[Span], T], *other_prefixes: bytes) -> T:
         """Call `read` with the stored keys that begin with `prefix` and follow `after`, and their waiting changes.
 
         The changes are collected first and override the database, so they must not be older than it. Suppose

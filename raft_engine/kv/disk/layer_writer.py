@@ -30,7 +30,7 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -47,8 +47,6 @@ from raft_engine.kv.sqlite.tables import Meta, Numbered, Window
 from raft_engine.kv.views import Item
 from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.types.log_id import LogId
-
-T = TypeVar("T")
 
 WRITE_AFTER_S: Final = 2.0
 """How long changes are collected before they are written. The longer this time, the more changes
@@ -268,7 +266,7 @@ class LayerWriter:
         self.now.layers[0].views.append(weakref.ref(view))
         return view
 
-    def after_commit(self, job: Callable[[Database], T]) -> Future[T]:
+    def after_commit[T](self, job: Callable[[Database], T]) -> Future[T]:
         """Let the thread call `job` when it has committed the newest layer."""
         self.check_open()
         self.check_sound()

@@ -146,7 +146,7 @@ def has_checksums() -> bool:
         default = apsw.vfs_names()[0]
         try:
             apsw.sqlite_extra.load(loader, "cksumvfs")
-        except (apsw.sqlite_extra.NotAvailable, apsw.ExtensionLoadingError):
+        except apsw.sqlite_extra.NotAvailable, apsw.ExtensionLoadingError:
             return False
         apsw.set_default_vfs(default)  # the application's own databases keep their default VFS
     return True

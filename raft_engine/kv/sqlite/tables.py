@@ -358,6 +358,6 @@ def checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) ->
     try:
         if crc == item_crc(key + fingerprint, result, number):
             return Numbered(number, Remembered(key, fingerprint, _decode_result(result)))
-    except (TypeError, msgspec.MsgspecError):
+    except TypeError, msgspec.MsgspecError:
         pass
     raise damaged_database(f"idempotency key {quoted(key)} is altered", path)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from itertools import groupby
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -76,9 +76,6 @@ _FAST_HEADERS: Final = {b"host", b"content-type", b"authorization", b"connection
 """The constant `USED_HEADERS` that a fast request may have. Every Upgrade is ignored (RFC 9110 7.8)."""
 _CONNECTION_OPTIONS: Final = {b"keep-alive", b"upgrade", b"http2-settings"}
 """The accepted values of the Connection header."""
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class Head(msgspec.Struct, frozen=True, gc=False):
@@ -218,7 +215,7 @@ class Heads:
         return replace(head, **rights)
 
 
-def _keep(cache: dict[K, V], key: K, value: V, count_max: int) -> None:
+def _keep[K, V](cache: dict[K, V], key: K, value: V, count_max: int) -> None:
     if len(cache) >= count_max:
         cache.clear()
     cache[key] = value

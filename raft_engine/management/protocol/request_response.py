@@ -11,7 +11,7 @@ import asyncio
 import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, MutableMapping
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -54,8 +54,6 @@ _LISTS: Final = {"if_match", "if_none_match", "transfer_encoding", "upgrade", "e
 
 _encode: Final = msgspec.json.Encoder().encode
 _decode_expectation: Final = msgspec.json.Decoder(ExpectBody).decode
-
-T = TypeVar("T")
 
 
 class ClientGoneError(Exception):
@@ -354,7 +352,7 @@ def media_type(fields: Fields) -> bytes:
     return (fields.content_type or b"").partition(b";")[0].strip().lower()
 
 
-def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -> T:
+def decode_json[T](body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -> T:
     """Return a JSON body. A missing body means `{}`, as some actions need no parameters.
 
     Raises:

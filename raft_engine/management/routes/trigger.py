@@ -69,7 +69,7 @@ async def purge_log(call: Call, body: schema.PurgeLogRequest) -> Reply:
     try:
         trigger = call.context.raft().trigger
         outcome = await trigger.purge_log(LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect)
-    except (ProblemError, Fatal):
+    except ProblemError, Fatal:
         if call.context.node.member.full_disk is None:
             raise
         outcome = await _purge_full_disk(call, body)

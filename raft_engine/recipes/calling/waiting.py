@@ -16,7 +16,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Coroutine, Hashable
 from concurrent.futures import Future
-from typing import Any, Final, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.common.system.forks import PerProcess
@@ -29,14 +29,13 @@ RETRY_S: Final = 0.1
 SECONDS_MAX: Final = 10 * 365 * 86400
 GRACE_S: Final = 2.0
 """How long a caller that leaves still waits for the cluster. That is enough to pass one silent member."""
-T = TypeVar("T")
 
 
 class OverdueError(Exception):
     """The cluster has not answered within `GRACE_S` after a deadline."""
 
 
-async def soon_after(deadline: float, style: Style, request: Coroutine[Any, Any, T]) -> T:
+async def soon_after[T](deadline: float, style: Style, request: Coroutine[Any, Any, T]) -> T:
     """Return the result of a request, but wait at most until `GRACE_S` after `deadline`.
 
     The request's own time limit may end much later.
@@ -55,7 +54,7 @@ async def soon_after(deadline: float, style: Style, request: Coroutine[Any, Any,
         raise OverdueError from None
 
 
-async def _from_thread(request: Coroutine[Any, Any, T], limit_s: float) -> T:
+async def _from_thread[T](request: Coroutine[Any, Any, T], limit_s: float) -> T:
     """Run a blocking request in another thread, so that the caller can give up after `limit_s`.
 
     There is no event loop here: in the blocking style, each `await` simply blocks (`api/call_style.py`).

@@ -18,7 +18,7 @@ import asyncio
 import math
 import threading
 from collections.abc import Callable, Coroutine, Hashable, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from raft_engine.api.call_style import AWAITED, Style
 from raft_engine.types.reply import BATCH_CALLS_MAX
@@ -29,16 +29,14 @@ QUEUE_S: Final = 0.02
 _REQUEST: Final = object()
 """Stands for the request itself in `_Caller.open_parts`. A request can outlast its callers if they are cancelled."""
 
-Call = TypeVar("Call")
-Answer = TypeVar("Answer")
-Send = Callable[[list[Call]], Coroutine[Any, Any, Sequence[Answer]]]
+type Send[Call, Answer] = Callable[[list[Call]], Coroutine[Any, Any, Sequence[Answer]]]
 
 
 class SenderInterruptedError(Exception):
     """The caller that sent a batch was interrupted, so the calls in the batch may have been carried out."""
 
 
-class _Caller(Generic[Call, Answer]):
+class _Caller[Call, Answer]:
     answer: Answer
 
     def __init__(self, call: Call, style: Style) -> None:
@@ -55,7 +53,7 @@ class _Caller(Generic[Call, Answer]):
         self.error: Exception | None = None
 
 
-class Batches(Generic[Call, Answer]):
+class Batches[Call, Answer]:
     """The queues of a process, one for each destination.
 
     Args:

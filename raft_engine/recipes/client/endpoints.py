@@ -509,7 +509,7 @@ def _problem(response: Response) -> _Problem:
         return _Problem()
     try:
         problem = msgspec.json.decode(response.content, type=_Problem)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return _Problem()
     return problem if is_verdict_of_node(problem.type, response.status, names_node=response.node is not None) else _Problem()
 

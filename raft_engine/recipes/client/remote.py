@@ -19,7 +19,7 @@ import warnings
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, Final, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Final, TypedDict, Unpack, overload
 
 import msgspec
 
@@ -39,9 +39,6 @@ from raft_engine.recipes.replicated import Replicated
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 from raft_engine.types.reply import CALL_BYTES_MAX, Reply
-
-Machine = TypeVar("Machine", bound=Replicated)
-AwaitedMachine = TypeVar("AwaitedMachine", bound=Awaited)
 
 WATCH_S: Final = 5.0
 """How long a member may hold back a reply. A member that hangs is noticed only after this time."""
@@ -240,7 +237,7 @@ def _checked(request: Request) -> Request:
     return request
 
 
-def _without_state(kind: type[Machine], machine: Machine) -> type[Machine]:
+def _without_state[Machine: Replicated](kind: type[Machine], machine: Machine) -> type[Machine]:
     """Return a subclass that warns if the empty state is read, and hides the engine's methods from `dir`."""
     namespace = {
         "__dir__": _dir_without_engine(machine),
@@ -285,7 +282,7 @@ def _property_that_warns(kind: type[Replicated], name: str) -> property:
     return property(read, write)
 
 
-def connected(
+def connected[Machine: Replicated](
     kind: type[Machine],
     endpoints: str | Sequence[str],
     style: Style,
@@ -326,7 +323,9 @@ class _Options(TypedDict, total=False):
 
 
 @overload
-def connect(kind: type[AwaitedMachine], endpoints: str | Sequence[str], **options: Unpack[_Options]) -> AwaitedMachine: ...
+def connect[AwaitedMachine: Awaited](
+    kind: type[AwaitedMachine], endpoints: str | Sequence[str], **options: Unpack[_Options]
+) -> AwaitedMachine: ...
 
 
 @overload

@@ -191,7 +191,7 @@ def first_value(cls: type, name: str, annotation: Any) -> Any:
     try:
         constructor = get_origin(annotation) or annotation  # `list` for `list[int]`
         return constructor()
-    except (TypeError, ValueError):  # the type needs arguments, or cannot be called
+    except TypeError, ValueError:  # the type needs arguments, or cannot be called
         return None
 
 

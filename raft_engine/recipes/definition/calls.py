@@ -16,13 +16,13 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from threading import get_ident
 from types import GenericAlias
-from typing import Any, Concatenate, Final, Generic, Protocol, Self, get_type_hints, overload
+from typing import Any, Concatenate, Final, Protocol, Self, get_type_hints, overload
 
 import msgspec
 
 from raft_engine import errors
 from raft_engine.errors import OutcomeUnknown, RaftError, Rejected
-from raft_engine.recipes.definition.styles import Awaited, P, R
+from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.values.exact import NESTING_MAX
 from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.plain import encode_in_order, is_too_deep, with_sorted_sets
@@ -106,11 +106,13 @@ class Machine(Protocol):
 
 
 @overload
-def command(method: Callable[Concatenate[Any, P], R], *, since: int = 1) -> Command[P, R]: ...
+def command[**P, R](method: Callable[Concatenate[Any, P], R], *, since: int = 1) -> Command[P, R]: ...
 
 
 @overload
-def command(method: None = None, *, since: int = 1) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]: ...
+def command[**P, R](
+    method: None = None, *, since: int = 1
+) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]: ...
 
 
 def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
@@ -126,12 +128,12 @@ def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
     return functools.partial(Command, since=since) if method is None else Command(method, since)
 
 
-def renewal(method: Callable[Concatenate[Any, P], R]) -> Command[P, R]:
+def renewal[**P, R](method: Callable[Concatenate[Any, P], R]) -> Command[P, R]:
     """Mark a command of this package that renews a lease."""
     return Command(method, is_renewal=True)
 
 
-def query(method: Callable[Concatenate[Any, P], R]) -> Query[P, R]:
+def query[**P, R](method: Callable[Concatenate[Any, P], R]) -> Query[P, R]:
     """Mark a method of a `Replicated` class that reads the state and does not change it.
 
     A query is linearizable and works on every node and through `connect`. It runs in a thread,
@@ -146,7 +148,7 @@ def query(method: Callable[Concatenate[Any, P], R]) -> Query[P, R]:
     return Query(method)
 
 
-class Method(Generic[P, R]):
+class Method[**P, R]:
     """A command or a query. On an instance it is a function that sends the call.
 
     `P` stands for the method's parameters without `self`, and `R` for its result.
@@ -319,7 +321,7 @@ class Method(Generic[P, R]):
     def decode_plain_result(self, data: bytes) -> Any:
         try:
             return msgspec.msgpack.decode(data, type=self.types.get("return", Any))
-        except (msgspec.ValidationError, TypeError):  # the annotation is wrong, or means nothing to msgspec
+        except msgspec.ValidationError, TypeError:  # the annotation is wrong, or means nothing to msgspec
             return msgspec.msgpack.decode(data)
 
     def error_of(self, reply: Reply) -> Exception:
@@ -423,11 +425,11 @@ def _pydantic_error(cls: type[Exception], text: str, pickling_attributes: dict[s
     return error
 
 
-class Query(Method[P, R]):
+class Query[**P, R](Method[P, R]):
     """A method that reads the state."""
 
 
-class Command(Method[P, R]):
+class Command[**P, R](Method[P, R]):
     """A method that changes the state. Inside another command, it is called like an ordinary method."""
 
     def __init__(self, method: Callable[..., Any], since: int = 1, *, is_renewal: bool = False) -> None:

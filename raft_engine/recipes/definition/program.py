@@ -513,7 +513,7 @@ class Check:
             return self._all_fit(value, key_type) and self._all_fit(value.values(), value_type)
         is_fixed_tuple = cls is tuple and head == "tuple" and argument_count > 0 and wanted[-1] != "..."
         if is_fixed_tuple:  # ["tuple", type of the first item, type of the second item, and so on]
-            return len(value) == argument_count and all(map(self._fits, value, wanted[1:]))
+            return len(value) == argument_count and all(map(self._fits, value, wanted[1:], strict=False))
         if cls in SEQUENCES:  # ["list", item type], or just ["list"]
             return argument_count == 0 or self._all_fit(value, wanted[1])
         if head == _COLLECTION:  # these are the only other collections, and their items are not checked

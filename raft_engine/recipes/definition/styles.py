@@ -10,19 +10,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, cast, overload
-
-# `Owner_co` is the type of the object that has returned a recipe, and so decides the style of the recipe's calls.
-if TYPE_CHECKING:
-    import typing_extensions  # part of every type checker
-
-    Owner_co = typing_extensions.TypeVar("Owner_co", covariant=True, default=Any)
-else:
-    Owner_co = TypeVar("Owner_co", covariant=True)
-
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
+from typing import Any, Concatenate, Protocol, Self, cast, overload
 
 
 class Awaited:
@@ -49,11 +37,11 @@ class Awaited:
         return f"{cls.__module__}.{cls.__qualname__}"
 
 
-class Recipe(Generic[Owner_co]):
-    """A counter, lock or the like, whose calls have the style of the object that returned it."""
+class Recipe[Owner = Any]:
+    """A counter, lock or the like, whose calls have the style of the object that returned it. `Owner` is that object's type."""
 
 
-class Styled(Protocol[P, R_co]):
+class Styled[**P, R](Protocol):
     """The type of a method whose calls are awaited or block."""
 
     # In turn: the method is read from its class, from an object with awaited calls, and from any other object.
@@ -63,11 +51,11 @@ class Styled(Protocol[P, R_co]):
     @overload
     def __get__(
         self, owner: Awaited | Recipe[Awaited], cls: type | None = None, /
-    ) -> Callable[P, Coroutine[Any, Any, R_co]]: ...
+    ) -> Callable[P, Coroutine[Any, Any, R]]: ...
     @overload
-    def __get__(self, owner: object, cls: type | None = None, /) -> Callable[P, R_co]: ...
+    def __get__(self, owner: object, cls: type | None = None, /) -> Callable[P, R]: ...
 
 
-def styled(method: Callable[Concatenate[Any, P], R]) -> Styled[P, R]:
+def styled[**P, R](method: Callable[Concatenate[Any, P], R]) -> Styled[P, R]:
     """Mark a method that is annotated as if it blocked, and returns a coroutine with asyncio."""
     return cast("Styled[P, R]", method)

@@ -75,7 +75,7 @@ class Tracker:
     def _is_encoded_as(self, name: str, encoding: list[bytes]) -> bool:
         try:
             return self._encoded(name) == encoding
-        except (CannotKeep, RuntimeError):  # the latter includes a value that is nested too deeply
+        except CannotKeep, RuntimeError:  # the latter includes a value that is nested too deeply
             return False
 
     def first_value(self, name: str) -> Any:

@@ -25,7 +25,6 @@ from typing import Any, Final, Generic, NamedTuple
 from raft_engine.recipes.definition.calls import Command, Method
 from raft_engine.recipes.values.kinds import SCALARS
 
-_ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
 _ATTRIBUTE_STORES: Final = ("STORE_ATTR", "DELETE_ATTR")
 _TESTS: Final = ("POP_JUMP", "TO_BOOL", "UNARY_NOT")
 _PADDING: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN")
@@ -83,7 +82,7 @@ def used_beside(cls: type, name: str) -> set[str]:
     """Return the attributes that are used by those commands, or their helpers, whose code mentions `name`."""
     uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set())
     for steps, self_name in _reachable_code(cls, None, deep=True):
-        if any(step.argval == name for step in steps if step.opname in ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD")):
+        if any(step.argval == name for step in steps if step.opname in ("LOAD_GLOBAL", "LOAD_ATTR")):
             _note_uses(steps, self_name, uses)
     return uses.assigned | uses.maybe_mutated
 
@@ -119,7 +118,7 @@ def application_members(cls: type) -> dict[str, list[Any]]:
 
 def _accessed_names(steps: list[dis.Instruction]) -> list[str]:
     """Return the name of every attribute that the instructions access, on any object."""
-    return [step.argval for step in steps if step.opname in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS, "LOAD_SUPER_ATTR")]
+    return [step.argval for step in steps if step.opname in (*_ATTRIBUTE_STORES, "LOAD_ATTR", "LOAD_SUPER_ATTR")]
 
 
 def _receivers_of(member: Any, variable: str = "self") -> list[tuple[Any, str]]:
@@ -177,7 +176,7 @@ def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> None
         is_assignment_or_del = step.opname in _ATTRIBUTE_STORES and _pushes_variable(steps[at - 1], self_name)
         if is_assignment_or_del or _begins_augmented_assignment(steps, at, self_name):
             uses.assigned.add(name)
-        elif step.opname in _ATTRIBUTE_LOADS and _pushes_variable(steps[at - 1], self_name):  # `self.name` in an expression
+        elif step.opname == "LOAD_ATTR" and _pushes_variable(steps[at - 1], self_name):  # `self.name` in an expression
             uses.loaded.add(name)
             if not _only_reads(steps, at + 1):
                 uses.maybe_mutated.add(name)
@@ -188,11 +187,7 @@ def _begins_augmented_assignment(steps: list[dis.Instruction], at: int, self_nam
 
     Such a statement loads `self`, copies it for the later store, and then loads the attribute.
     """
-    return (
-        steps[at].opname in _ATTRIBUTE_LOADS
-        and steps[at - 1].opname == "COPY"
-        and _pushes_variable(steps[at - 2], self_name)
-    )
+    return steps[at].opname == "LOAD_ATTR" and steps[at - 1].opname == "COPY" and _pushes_variable(steps[at - 2], self_name)
 
 
 def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
@@ -207,21 +202,15 @@ def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
     if (jump := _short_circuit(steps, at)) is not None:
         # The left value of `and` or `or` may become the result, which later code could change. It is safe if dropped.
         return _is_dropped_after(steps, jump)
-    is_lookup = step.opname in _ATTRIBUTE_LOADS and step.argval in _SEARCHING_METHODS
+    is_lookup = step.opname == "LOAD_ATTR" and step.argval in _SEARCHING_METHODS
     return is_lookup or step.opname.startswith(("CONTAINS_OP", "COMPARE_OP", *_TESTS))
 
 
 def _short_circuit(steps: list[dis.Instruction], at: int) -> int | None:
     """Return the position of the jump, if an `and` or `or` that keeps its left value begins at `at`.
 
-    In `x = a or b`, these instructions follow the load of `a`:
-
-        Python 3.11            JUMP_IF_TRUE_OR_POP
-        Python 3.12            COPY 1, POP_JUMP_IF_TRUE
-        Python 3.13 and later  COPY 1, TO_BOOL, POP_JUMP_IF_TRUE
+    In `x = a or b`, the load of `a` is followed by COPY 1, TO_BOOL and POP_JUMP_IF_TRUE.
     """
-    if steps[at].opname.endswith("_OR_POP"):
-        return at
     if (steps[at].opname, steps[at].arg) != ("COPY", 1):
         return None
     jump = at + 2 if steps[at + 1].opname == "TO_BOOL" else at + 1

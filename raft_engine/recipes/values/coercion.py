@@ -196,13 +196,13 @@ class _Walk:
         if has_fixed_length:
             if len(old_items) != len(arguments):
                 raise msgspec.ValidationError(f"Expected `array` of length {len(arguments)}, got {len(old_items)}")
-            new_items = [*map(self.visit, old_items, arguments)]
+            new_items = [*map(self.visit, old_items, arguments, strict=False)]
         else:
             new_items = self._visit_items(old_items, arguments[0] if arguments else Any)
 
         target = cls if cls in SEQUENCES else _concrete_collection(cls, type(value))
         has_right_type = type(value) is target or (self._keeps_stored_types and isinstance(value, target))
-        if has_right_type and all(map(is_, old_items, new_items)):
+        if has_right_type and all(map(is_, old_items, new_items, strict=False)):
             return value
         if target is deque:
             return deque(new_items, getattr(value, "maxlen", None))
@@ -224,7 +224,11 @@ class _Walk:
 
         annotated_type: Any = cls if cls in MAPPINGS else dict
         has_right_type = type(value) is annotated_type or (self._keeps_stored_types and isinstance(value, annotated_type))
-        is_unchanged = has_right_type and all(map(is_, value, new_keys)) and all(map(is_, value.values(), new_items))
+        is_unchanged = (
+            has_right_type
+            and all(map(is_, value, new_keys, strict=False))
+            and all(map(is_, value.values(), new_items, strict=False))
+        )
         if is_unchanged:
             return value
 
@@ -252,8 +256,8 @@ class _Walk:
         if isinstance(value, tuple) and hasattr(cls, "_fields"):  # a named tuple
             hints = hints_of(cls)
             field_types = (hints.get(name, Any) for name in cls._fields)
-            items = [*map(self.visit, value, field_types)]
-            return value if all(map(is_, value, items)) else tuple.__new__(cls, items)
+            items = [*map(self.visit, value, field_types, strict=False)]
+            return value if all(map(is_, value, items, strict=False)) else tuple.__new__(cls, items)
 
         self._converted_by_id[id(value)] = value  # ends the recursion if the object contains itself
         changes = {}

@@ -326,7 +326,7 @@ def _build_all_at_once(shape: Shape, columns: list[list[Any]]) -> list[Any] | No
     if shape.kind is STRUCT:
         return _structs(cls, shape.fields, columns)
     if cls in (Decimal, UUID, date, timedelta):
-        return [*map(cls, *columns)]
+        return [*map(cls, *columns, strict=False)]
     return None
 
 
@@ -357,7 +357,7 @@ def _datetimes(columns: list[list[Any]]) -> list[Any] | None:
     if any(folds):
         return None
     constructor: Any = datetime
-    return [*map(constructor, *arguments)]
+    return [*map(constructor, *arguments, strict=False)]
 
 
 def _structs(cls: Any, field_names: list[str], columns: list[list[Any]]) -> list[Any] | None:
@@ -368,4 +368,4 @@ def _structs(cls: Any, field_names: list[str], columns: list[list[Any]]) -> list
         return None
     if hasattr(cls, "__post_init__"):  # the constructor would run the application's code
         return None
-    return [*map(cls, *columns)]
+    return [*map(cls, *columns, strict=False)]

@@ -411,7 +411,7 @@ def frame_of(tokens: list[Any]) -> bytes:
     """
     try:
         data = _encode(tokens)
-    except (OverflowError, UnicodeEncodeError):
+    except OverflowError, UnicodeEncodeError:
         data = _encode(_with_extensions(tokens))
     return len(data).to_bytes(4, "big") + data
 

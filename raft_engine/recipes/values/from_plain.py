@@ -105,7 +105,7 @@ def _as_named_tuple(value: Any, cls: Any, _arguments: tuple[Any, ...]) -> Any:
 def _as_collection(value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
     has_type_for_each_item = cls is tuple and len(arguments) == len(value) and ... not in arguments
     if has_type_for_each_item:
-        return tuple(map(convert, value, arguments))
+        return tuple(map(convert, value, arguments, strict=False))
     item_type = arguments[0] if arguments else Any
     items = [convert(item, item_type) for item in value]
     return items if _accepts_list(cls) else cls(items)

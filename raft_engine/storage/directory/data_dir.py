@@ -563,7 +563,7 @@ class DataDir:
         for place in (self.path, *self.path.parents):
             try:
                 return self._files.free_bytes(place)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 continue
             except OSError:
                 break

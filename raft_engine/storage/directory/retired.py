@@ -145,7 +145,7 @@ def _may_be_only_copy(replaced: Path, era: _Era, data_dir: Path, files: Files) -
 def _may_have_entries_after(directory: Path, after: LogId, files: Files) -> bool:
     try:
         return last_log_id(directory, files) > after
-    except (StorageError, FileNotFoundError):
+    except StorageError, FileNotFoundError:
         return True
 
 
@@ -162,7 +162,7 @@ def _is_earlier_incarnation(directory: Path, data_dir: Path, files: Files) -> bo
 def _readable_identity(directory: Path, files: Files) -> Identity | None:
     try:
         return load_identity(directory, files)
-    except (StorageError, FileNotFoundError):
+    except StorageError, FileNotFoundError:
         return None
 
 

@@ -42,7 +42,7 @@ def read_spare_point(directory: Path, files: Files, log: LogState) -> SnapshotMe
     try:
         data = files.read_whole(path)
         point = read_meta(lambda offset, count: data[offset : offset + count], len(data), str(path))
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return None
     fits = point.last_log_id.index >= log.purged.index and continues(log, point.last_log_id)
     return point if fits and point.is_point else None

@@ -65,7 +65,7 @@ def read_note(directory: Path) -> Note:
 def _read_file(directory: Path) -> Note:
     try:
         return msgspec.json.decode((directory / DAMAGE_FILE).read_bytes(), type=Note)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return Note()
 
 

@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -92,9 +92,6 @@ class Restore(msgspec.Struct, frozen=True):
     retired_before: str = ""
 
 
-Plan = TypeVar("Plan", Wipe, Restore)
-
-
 def holds_retired_data(directory: Path, files: Files) -> bool:
     """Return whether a wipe or its undo moved data into `directory`, which may have been renamed
     since.
@@ -141,14 +138,14 @@ def new_name(path: Path, files: Files) -> str:
     return next(name for name in names if not files.exists(path / name))
 
 
-def load_plan(file: Path, kind: type[Plan], files: Files) -> Plan | None:
+def load_plan[Plan: (Wipe, Restore)](file: Path, kind: type[Plan], files: Files) -> Plan | None:
     """Return the plan in `file`, or None if the file does not exist."""
     if not files.exists(file):
         return None
     return decode_plan(files.read_whole(file), kind, str(file))
 
 
-def decode_plan(data: bytes, kind: type[Plan], path: str) -> Plan:
+def decode_plan[Plan: (Wipe, Restore)](data: bytes, kind: type[Plan], path: str) -> Plan:
     """Return the plan in the content of a file.
 
     Raises:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from msgspec.structs import asdict
@@ -88,7 +88,6 @@ from raft_engine.types.membership import Membership, StoredMembership
 from raft_engine.types.snapshot import SnapshotMeta
 
 Report = dict[str, Any]
-T = TypeVar("T")
 _NEAR_MAX: Final = 3
 _LOOKED_AT_MAX: Final = 1000
 _NODE_FILES: Final = frozenset(
@@ -245,7 +244,7 @@ class _Inspection:
         self._log_memberships: Sequence[StoredMembership] = ()
         """The memberships in the readable part of the log."""
 
-    def inspect_until_stable(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
+    def inspect_until_stable[T](self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
         """Return the result of `look`, or None if the part is unreadable.
 
         If `look` adds a problem or a note while the files change, it may have seen a write in progress.
@@ -582,7 +581,7 @@ class _Inspection:
         """Return the class that `serve` ran at the last start, if there was one and it is readable."""
         try:
             name = self._files.read_whole(self._path / STATE_MACHINE_DIRECTORY / CLASS_FILE).decode().strip()
-        except (OSError, StorageError, UnicodeError):
+        except OSError, StorageError, UnicodeError:
             return None
         return name if re.fullmatch(r"[\w.:]+", name) else None
 
@@ -712,7 +711,7 @@ class _Inspection:
         )
         return "wrong"
 
-    def _attempt(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
+    def _attempt[T](self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
         """Return the result of `look`. If `look` fails, add a problem and return None."""
         try:
             return look()

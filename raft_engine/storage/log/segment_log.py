@@ -43,7 +43,7 @@ from contextlib import ExitStack, suppress
 from functools import wraps
 from itertools import accumulate, pairwise
 from pathlib import Path
-from typing import Concatenate, Final, NamedTuple, ParamSpec
+from typing import Concatenate, Final, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -111,7 +111,6 @@ _NO_SEGMENT: Final = LogIndex(0)
 """The marks' `newest` in a log without segments. Otherwise `newest` is the first index of the active segment."""
 
 _logger = logging.getLogger("raft_engine.storage")
-_P = ParamSpec("_P")
 
 
 class _SegmentFile(NamedTuple):
@@ -122,12 +121,12 @@ class _SegmentFile(NamedTuple):
     size: int
 
 
-def _fail_stop(method: Callable[Concatenate[SegmentLog, _P], None]) -> Callable[Concatenate[SegmentLog, _P], None]:
+def _fail_stop[**P](method: Callable[Concatenate[SegmentLog, P], None]) -> Callable[Concatenate[SegmentLog, P], None]:
     """After the first failed disk call, raise `StorageFailed` in this and every later write."""
     action = method.__name__.removesuffix("_unsealed")  # errors call `sync_unsealed` a "sync"
 
     @wraps(method)
-    def guarded(self: SegmentLog, /, *args: _P.args, **kwargs: _P.kwargs) -> None:
+    def guarded(self: SegmentLog, /, *args: P.args, **kwargs: P.kwargs) -> None:
         if self.failure is not None:
             raise StorageFailed(str(self.failure), error_name=self.failure.error_name)
         try:

@@ -310,7 +310,7 @@ class Copies:
         try:
             data_dir.close_stores()
             data_dir.end_in_order()
-        except (RaftError, OSError, ProcessEnds):
+        except RaftError, OSError, ProcessEnds:
             self._simulation.crash(node, power=False)
             return False
         self._simulation.stop(node)

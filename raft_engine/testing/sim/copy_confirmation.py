@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from raft_engine.config import Config
 from raft_engine.core.copy_confirmation import others_to_tell, voters_to_ask
@@ -36,7 +36,6 @@ from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Outcome
 from raft_engine.types.synced import Synced
 
-T = TypeVar("T")
 ANSWER_MS: Final = 500.0
 """How long the node waits for a voter's answer."""
 OnAnswer = Callable[[PeerId, Recollection | None], None]
@@ -68,7 +67,7 @@ class ConfirmingNode(Process, Protocol):
     @property
     def simulation(self) -> Surroundings: ...
     def clock(self) -> float: ...
-    def guarded(self, action: Callable[[], T]) -> T | None: ...
+    def guarded[T](self, action: Callable[[], T]) -> T | None: ...
     def forget_copy(self) -> None: ...
 
 

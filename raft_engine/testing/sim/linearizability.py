@@ -21,9 +21,8 @@ import heapq
 from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
-T = TypeVar("T")
 Action = Literal["put", "get", "delete", "cas"]
 ABSENT: Final = None
 """The value of a register that was never written, or was deleted."""
@@ -72,7 +71,7 @@ class Verdict:
         return "linearizable" if self.ok else self.why
 
 
-def remove_latest(operations: list[T], operation: T) -> None:
+def remove_latest[T](operations: list[T], operation: T) -> None:
     """Remove this very object, not an equal one. The search begins with the newest operation."""
     for position in reversed(range(len(operations))):
         if operations[position] is operation:

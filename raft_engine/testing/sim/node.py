@@ -27,7 +27,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -66,8 +66,6 @@ from raft_engine.types.ids import Incarnation, IoId, Lineage, LogIndex, NodeId, 
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.messages import AppendRequest, Message
-
-T = TypeVar("T")
 
 STARTS_MAX: Final = 1_000_000
 """The size of the range of start numbers that each clone has to itself. So a node and its clones
@@ -352,7 +350,7 @@ class SimNode:
 
         self.simulation.at(delay_ms, act)
 
-    def guarded(self, action: Callable[[], T]) -> T | None:
+    def guarded[T](self, action: Callable[[], T]) -> T | None:
         """Run an action that uses the disk. An error that would stop a real process or engine also
         stops the simulated process or engine.
         """
@@ -792,7 +790,7 @@ class _Threads(IoThreads):
     def __init__(self, node: SimNode) -> None:
         self._node = node
 
-    def run(self, work: Callable[[], T], then: Callable[[T], None]) -> None:
+    def run[T](self, work: Callable[[], T], then: Callable[[T], None]) -> None:
         node = self._node
         start_number = node.start_number
 

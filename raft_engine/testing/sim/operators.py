@@ -271,7 +271,7 @@ class Operators:
         node.open_process()
         try:
             node.open(stores=False).close()
-        except (RaftError, OSError, ProcessEnds):
+        except RaftError, OSError, ProcessEnds:
             return False
         finally:
             node.disk.kill()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import wraps
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -24,7 +24,6 @@ from raft_engine.types.membership import (
     uniform,
 )
 
-Store = TypeVar("Store", LogStorage, SnapshotStorage)
 OpenLog = Callable[[], LogStorage]
 """Opens the log. A second call opens the same log again."""
 
@@ -110,7 +109,7 @@ def reopened(log: LogStorage, open_log: OpenLog) -> LogStorage:
     return open_log()
 
 
-class Opened(Generic[Store]):
+class Opened[Store: (LogStorage, SnapshotStorage)]:
     """A store, with the function that opens it again."""
 
     def __init__(self, open_store: Callable[[], Store]) -> None:
@@ -134,7 +133,9 @@ class Opened(Generic[Store]):
             self._store = None
 
 
-def with_reopen(check: Callable[[Store, Callable[[], Store]], None]) -> Callable[[Callable[[], Store]], None]:
+def with_reopen[Store: (LogStorage, SnapshotStorage)](
+    check: Callable[[Store, Callable[[], Store]], None],
+) -> Callable[[Callable[[], Store]], None]:
     """Turn a check into a case, which opens the store and closes it if the check passes. The check gets the store,
     and a function that reopens it.
     """
@@ -148,7 +149,9 @@ def with_reopen(check: Callable[[Store, Callable[[], Store]], None]) -> Callable
     return case
 
 
-def on_new_store(check: Callable[[Store], None]) -> Callable[[Callable[[], Store]], None]:
+def on_new_store[Store: (LogStorage, SnapshotStorage)](
+    check: Callable[[Store], None],
+) -> Callable[[Callable[[], Store]], None]:
     """Turn a check that never reopens its store into a case, which opens the store and closes it if the check passes."""
 
     @wraps(check)

@@ -165,7 +165,7 @@ class Target:
                 for _ in backup.chunks():
                     pass
                 drop_cache(file.fileno())  # a file that is read only once must not evict the data of nodes
-        except (StorageError, OSError):
+        except StorageError, OSError:
             return False
         return backup.description.left_out is None
 
@@ -184,7 +184,7 @@ def described(path: Path) -> BackupDescription | None:
     try:
         with path.open("rb") as file:
             return BackupReader.describe(file.read, str(path))[0]
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return None
 
 

@@ -71,7 +71,7 @@ class SnapshotTarget(Target):
         try:
             with path.open("rb") as file:
                 verify(file, str(path))
-        except (CtlError, OSError):
+        except CtlError, OSError:
             return False
         return True
 

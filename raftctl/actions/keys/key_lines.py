@@ -274,7 +274,7 @@ def _check_repeated_key(database: sqlite3.Connection, key: bytes, value: bytes, 
         )
 
 
-def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
+def _lines(stream: BinaryIO, name: str) -> Generator[str]:
     """Yield the lines. Bytes that are not UTF-8 become lone surrogates."""
     try:
         text = io.TextIOWrapper(stream, "utf-8-sig", "surrogateescape")

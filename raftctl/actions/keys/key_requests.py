@@ -5,15 +5,12 @@ from __future__ import annotations
 import base64
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from raftctl.cluster.models import KeyPage, Value
 from raftctl.errors import CtlError, ignoring
 from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
 from raftctl.session import Session
-
-T = TypeVar("T")
 
 PAGE_KEYS = 20_000
 """The most keys that an endpoint returns in one page."""
@@ -63,7 +60,7 @@ def read_key(session: Session, key: bytes) -> Value | None:
     return None
 
 
-def within_rights(prefix: bytes, read: Callable[[list[bytes]], T]) -> T:
+def within_rights[T](prefix: bytes, read: Callable[[list[bytes]], T]) -> T:
     """Call `read` with a prefix or, if the credential may read only parts of it, with the prefixes of those parts in order."""
     try:
         return read([prefix])

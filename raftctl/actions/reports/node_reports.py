@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Generic, TypeVar
 
 from raftctl.cluster.command_record import CommandRecord, records_in
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.session import Session
 
-T = TypeVar("T")
 
-
-class Reports(Generic[T]):
+class Reports[T]:
     """The reports of all nodes that sent one. Creating the object asks the nodes.
 
     Args:

@@ -24,7 +24,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate
 from raftctl.advice import Advice, Command, Hint, see
@@ -43,8 +43,6 @@ from raftctl.config.settings import REQUEST_TIMEOUT_S
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.text import printable, typed_bytes
-
-T = TypeVar("T")
 
 _TEXT_MAX: Final = 300
 _GRPC_PREFIXES: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed to connect to remote host: )?")
@@ -222,7 +220,7 @@ class Channels:
 
         return self._send_with_login(url, method, ask, limit_s, is_change=is_change)
 
-    def _send_with_login(self, url: str, method: str, call: Callable[[str], T], limit_s: float, *, is_change: bool) -> T:
+    def _send_with_login[T](self, url: str, method: str, call: Callable[[str], T], limit_s: float, *, is_change: bool) -> T:
         """Make a call, which takes the token. If it is denied for lack of a valid token, log in and make it once more."""
 
         def send(token: str) -> T | CtlError:

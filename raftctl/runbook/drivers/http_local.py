@@ -7,14 +7,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from raftctl.errors import CtlError, ignoring
 from raftctl.local_cluster import Sandbox
 from raftctl.runbook.drivers.interface import START_STOP_S, Driver, WipeOrder, status_if_answering
 from raftctl.runbook.framework import Run
-
-T = TypeVar("T")
 
 
 class HttpDriver(Driver):
@@ -57,7 +54,7 @@ class HttpDriver(Driver):
         otherwise = f"the engine of node {self.node} did not {'stop' if stopped else 'start'} within {self.limit_s:g} s"
         self.run.wait(is_seen, self.limit_s, otherwise)
 
-    def _repeat_until_answered(self, ask: Callable[[], T]) -> T:
+    def _repeat_until_answered[T](self, ask: Callable[[], T]) -> T:
         """Repeat a request while the node is unreachable or its reply is lost, for at most `limit_s`.
 
         Raises:

@@ -7,20 +7,18 @@ long too, because a member may stay silent until it has received its snapshot.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftctl.cluster.headway import Headway
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps.catch_up import Limit
 
-T = TypeVar("T")
-
 SNAPSHOT_ATTEMPTS_MAX: Final = 3
 """A transfer that has started more often than this is unlikely to end."""
 
 
-def while_progressing(run: Run, member_id: str, limit: Limit, wait: Callable[[], T]) -> T:
+def while_progressing[T](run: Run, member_id: str, limit: Limit, wait: Callable[[], T]) -> T:
     """Return the result of `wait`. Unless the operator chose the limit, wait again as long as the member makes progress.
 
     Raises:

@@ -8,7 +8,7 @@ times, and sends its request on the condition that the poll still holds (`expect
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from typing import Final, TypeVar
+from typing import Final
 
 from raftctl.actions.action import same_members_as
 from raftctl.cluster.models import Expect, NodeStatus
@@ -17,7 +17,6 @@ from raftctl.error_codes import Trait, codes_with
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
 
-T = TypeVar("T")
 LEADER_WAIT_S: Final = 60.0
 """How long a step waits if the cluster loses its leader. The time covers a hundred elections, or the restart
 of a process.
@@ -72,7 +71,7 @@ class _NotYetError(CtlError):
     """A request was accepted, and its effect is not seen yet."""
 
 
-def retry_on_leader_change(
+def retry_on_leader_change[T](
     run: Run, attempt: Callable[[], T], *, within_s: float | None = None, passing: Container[str] = ()
 ) -> T:
     """Return the result of `attempt`. Repeat the attempt while it fails because leadership changes or a reply is lost.

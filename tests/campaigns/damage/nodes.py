@@ -114,7 +114,7 @@ class Node:
             connection.request(method, path, body, headers)
             reply = connection.getresponse()
             return Reply(reply.status, reply.read())
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             connection.close()
             return Reply(0, b"")
 
