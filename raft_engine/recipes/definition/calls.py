@@ -25,6 +25,7 @@ from raft_engine.errors import OutcomeUnknown, RaftError, Rejected
 from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.values.exact import NESTING_MAX
 from raft_engine.recipes.values.kinds import SortedSet
+from raft_engine.recipes.values.names import resolved
 from raft_engine.recipes.values.plain import encode_in_order, is_too_deep, with_sorted_sets
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
@@ -329,7 +330,7 @@ class Method[**P, R]:
 
         If this process lacks the type or cannot create such an exception, the result is a `RuntimeError`.
 
-        No module is imported for this. If the type's module is not loaded, the type is looked up by
+        A reply cannot choose a module to import. If the type's module is not loaded, the type is looked up by
         name in the module of the method. If the reply names no module, the built-in exceptions and
         the engine's exceptions are searched too.
         """
@@ -352,7 +353,7 @@ class Method[**P, R]:
         namespaces = [inspect.unwrap(self.method).__globals__]
         if not has_module:
             namespaces += [vars(builtins), vars(errors), globals()]
-        candidates = [loaded_type] + [namespace.get(name) for namespace in namespaces]
+        candidates = [loaded_type] + [resolved(namespace.get(name)) for namespace in namespaces]
         for cls in candidates:
             if isinstance(cls, type) and issubclass(cls, Exception):
                 return cls

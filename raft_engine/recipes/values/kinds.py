@@ -26,7 +26,7 @@ from itertools import chain, islice
 from pathlib import PosixPath, PurePosixPath
 from random import Random
 from types import FunctionType, MemberDescriptorType, NoneType, SimpleNamespace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -83,10 +83,10 @@ def _holds_only_attributes(cls: Any) -> bool:
     That is not assumed of a class that is written in C or has its own `__new__`. Among the classes of the
     standard library, it is assumed only of dataclasses.
     """
-    classes_below_object = cls.__mro__[:-1]
+    own_classes = [base for base in cls.__mro__ if base not in (object, Generic)]  # these are in C, but hold no data
     # A class written in Python declares `__slots__`, or its instances have a `__dict__` of its own or of a base class.
     is_written_in_python = all(
-        "__dict__" in vars(base) or "__slots__" in vars(base) or base.__dictoffset__ for base in classes_below_object
+        "__dict__" in vars(base) or "__slots__" in vars(base) or base.__dictoffset__ for base in own_classes
     )
     is_standard = cls.__module__.partition(".")[0] in sys.stdlib_module_names and not dataclasses.is_dataclass(cls)
     has_default_new: bool = cls.__new__ is object.__new__

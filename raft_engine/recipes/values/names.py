@@ -9,10 +9,11 @@ stay readable, so `Names` can also follow its rules. `_Rules` lists the differen
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import inspect
 import sys
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, LazyImportType
 from typing import Any, Final, NamedTuple
 
 from raft_engine.recipes.values.annotations import classes_in, hints_of, mentioned_by, model_fields
@@ -102,6 +103,13 @@ def _is_imported_class(value: Any, module: str) -> bool:
     return isinstance(value, type) and value.__module__ != module
 
 
+def resolved(variable: Any) -> Any:
+    """Carry out a `lazy import`, so that the result does not depend on which code has run in this process."""
+    with contextlib.suppress(Exception):  # the code that uses the name will raise that error
+        return variable.resolve() if type(variable) is LazyImportType else variable
+    return None
+
+
 def _imported_record(long_name: str) -> type | None:
     """Return the dataclass, struct, enum or named tuple called `module:name`, if its module is already imported."""
     module, _, qualified_name = long_name.partition(":")
@@ -153,8 +161,9 @@ class Names:
                 self._add_annotations(method.function)
         for module in self.modules:
             module_globals = getattr(sys.modules.get(module), "__dict__", {})
+            variables = [(name, resolved(value)) for name, value in module_globals.copy().items()]
             # A class may also be defined, or get an alias, in the body of `owner`.
-            self._add_variables(module, [*module_globals.items(), *members])
+            self._add_variables(module, [*variables, *members])
         for method in methods:
             self.add_function(method.name, inspect.unwrap(method.function))
 

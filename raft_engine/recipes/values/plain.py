@@ -39,11 +39,7 @@ def with_sorted_sets(value: Any) -> Any:
     if isinstance(value, dict):
         if type(value) is dict and SCALARS.issuperset(map(type, value.values())):
             return value
-        copied = {}
-        # A comprehension takes a stack frame of its own in Python 3.11, and so would halve the possible depth.
-        for key, item in value.items():
-            copied[key] = item if type(item) in SCALARS else with_sorted_sets(item)
-        return copied
+        return {key: item if type(item) in SCALARS else with_sorted_sets(item) for key, item in value.items()}
     if type(value) in (list, tuple):
         return value if SCALARS.issuperset(map(type, value)) else [*map(with_sorted_sets, value)]
     if isinstance(value, _UNORDERED):
