@@ -20,12 +20,11 @@ A line has at most 8,388,608 characters. `foreign_exports.py` reads the files of
 from __future__ import annotations
 
 import io
-import os
 import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
-from itertools import chain
+from itertools import chain, takewhile
 from typing import BinaryIO, Final, NamedTuple
 
 import msgspec
@@ -177,7 +176,8 @@ class SortedLines:
 
     def common_prefix(self) -> bytes:
         first, last = self._database.execute("SELECT min(key), max(key) FROM lines").fetchone()
-        return os.path.commonprefix([first or b"", last or b""]) or b""  # noqa: RUF071 (keys are no paths)
+        pairs = zip(first or b"", last or b"", strict=False)
+        return bytes(byte for byte, _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
 
 
 @contextmanager
