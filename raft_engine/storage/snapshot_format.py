@@ -24,7 +24,6 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged, NewerFormat
-from raft_engine.storage.crc import continued_crc
 from raft_engine.storage.decoding import decoding
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
@@ -96,7 +95,7 @@ def _encode(version: int, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterat
         prefix = _PREFIX.pack(len(chunk), chunk_crc)
         yield prefix + chunk
         # Add the prefix and the chunk to the CRC of the whole. `chunk_crc` saves a second pass over the chunk.
-        running_crc = continued_crc(zlib.crc32(prefix, running_crc), chunk, chunk_crc)
+        running_crc = zlib.crc32_combine(zlib.crc32(prefix, running_crc), chunk_crc, len(chunk))
         size += _PREFIX.size + len(chunk)
         chunk_count += 1
     yield _encode_trailer(chunk_count, size + _TRAILER.size, running_crc)
@@ -199,7 +198,7 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
         if zlib.crc32(chunk) != chunk_crc:
             raise Damaged(f"checksum of snapshot chunk {chunk_count} does not match", path=path, offset=offset)
         yield chunk
-        running_crc = continued_crc(zlib.crc32(prefix, running_crc), chunk, chunk_crc)
+        running_crc = zlib.crc32_combine(zlib.crc32(prefix, running_crc), chunk_crc, len(chunk))
         offset += _PREFIX.size + length
         chunk_count += 1
     _check_trailer(read_at, offset, chunk_count, running_crc, path)

@@ -71,7 +71,7 @@ class Seals:
     def __init__(self, salt: int, *, covers_batches: bool) -> None:
         self.covers_batches = covers_batches
         self.size = BATCH_SEAL_BYTES if covers_batches else SEAL_BYTES
-        # Only the low 32 bits seed the CRC. The rest identify the log, and Python 3.15 warns about a larger seed.
+        # Only the low 32 bits seed the CRC. The rest identify the log, and Python warns about a larger seed.
         self._salt = salt & 0xFFFFFFFF
         self.magic = (LEAST_MAGIC | self._salt) if covers_batches else SHORT_MAGIC
 
