@@ -9,20 +9,21 @@ import json
 import sys
 import sysconfig
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raft_engine.commands.exit_codes import DONE, REFUSED, SETTINGS
 from raft_engine.commands.messages import say
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.server.node_config import NodeConfig, load_node_config
-
-if TYPE_CHECKING:
-    from raft_engine.common.installer.machine import Report
+lazy from raft_engine.common.installer.clients import REVOKED, label_of, unknown_to
+lazy from raft_engine.common.installer.credentials import file_names
+lazy from raft_engine.common.installer.install import install
+lazy from raft_engine.common.installer.machine import InstallError, Report, Request, text_of
+lazy from raft_engine.common.installer.software import require_visible
+lazy from raft_engine.common.installer.timers import TIMERS
 
 SUMMARY: Final = "Install a node as a systemd service, or update its files."
-_HIDDEN: Final = ("home", "root", "tmp", "var/tmp")
-"""The directories that the unit hides from the service."""
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
@@ -33,10 +34,6 @@ def add_options(command: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from raft_engine.common.installer.install import install
-    from raft_engine.common.installer.machine import InstallError, Request
-    from raft_engine.common.installer.timers import TIMERS
-
     directory = options.directory.absolute()
     environment = sysconfig.get_path("data")
     config = load_node_config(directory / "node.toml")
@@ -58,9 +55,8 @@ def run(options: argparse.Namespace) -> int:
         owns_clients=True,
         dry_run=options.dry_run,
     )
-    if (hidden := _hidden_from_service(environment)) is not None:
-        return _refuse(options, f"a service cannot run {hidden}; install the package in /opt, with the system's Python")
     try:
+        require_visible(environment, sys.executable)
         report = install(request)
     except InstallError as error:
         return _refuse(options, str(error))
@@ -68,16 +64,6 @@ def run(options: argparse.Namespace) -> int:
         report.problems += _clients_still_valid(report.clients, files["tokens"])
     _print_report(options, report)
     return SETTINGS if report.problems else DONE
-
-
-def _hidden_from_service(environment: str) -> Path | None:
-    """Return the Python environment or its interpreter if that is in a directory which the service cannot see."""
-    from raft_engine.common.installer.machine import ROOT
-
-    for path in (Path(environment).resolve(), Path(sys.executable).resolve()):
-        if any(path.is_relative_to(ROOT / directory) for directory in _HIDDEN):
-            return path
-    return None
 
 
 def _print_report(options: argparse.Namespace, report: Report) -> None:
@@ -91,10 +77,6 @@ def _print_report(options: argparse.Namespace, report: Report) -> None:
 
 def _files_of(directory: Path, config: NodeConfig) -> dict[str, str]:
     """Return `Request.files`: the settings, the timers' tokens, and the credentials that the settings name."""
-    from raft_engine.common.installer.credentials import file_names
-    from raft_engine.common.installer.machine import text_of
-    from raft_engine.common.installer.timers import TIMERS
-
     paths = {"node.toml": directory / "node.toml"}
     paths |= {timer.token: directory / timer.token for timer in TIMERS.values()}
     names = file_names(config.node_id)
@@ -132,8 +114,6 @@ def _as_text(report: Report, *, dry_run: bool) -> str:
 
 def _clients_still_valid(installed: list[str], sent: str) -> list[str]:
     """Return a sentence for each client that stays on the machine, although the directory's tokens file lacks it."""
-    from raft_engine.common.installer.clients import REVOKED, label_of, unknown_to
-
     return [
         f"{label_of(one)} stays valid, although the directory's tokens file lacks it; to keep it, copy its line from "
         f"this machine's tokens file; to revoke it, add the line `{REVOKED}{one.id}`"

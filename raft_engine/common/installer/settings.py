@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+lazy import tomlkit  # on a machine, it comes from the node's environment: see `borrow_packages`
+
 from raft_engine.common.installer.differences import of_setting
 from raft_engine.common.installer.machine import ETC, ROOT, Changes, InstallError, run, text_of
 from raft_engine.common.settings.node_toml import as_plain_toml, parse_node_toml
@@ -103,8 +105,6 @@ def _edits_on_machine(present: Settings, sent: Settings, last_sent: Settings) ->
 
 def with_settings(text: str, settings: Settings) -> str:
     """Return a node.toml with other settings and the same comments."""
-    import tomlkit  # on a machine, it comes from the node's environment: see `borrow_packages`
-
     document: Any = tomlkit.parse(as_plain_toml(text))
     for name in differing(parse_settings(text), settings):
         *sections, key = name.split(".")

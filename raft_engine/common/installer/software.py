@@ -24,6 +24,8 @@ _BIN: Final = ROOT / "usr/local/bin"
 _SHIPPED_UNITS: Final = "share/raftctl/deploy/systemd"
 _COMPLETE_MARKER: Final = "complete"
 """The file that a build leaves in its environment when it has finished."""
+_HIDDEN: Final = ("home", "root", "tmp", "var/tmp")
+"""The directories that the unit hides from the service."""
 _SPACE_BYTES: Final = 200_000_000
 """An environment takes about half of this."""
 
@@ -174,6 +176,7 @@ def _build_or_remove(environment: Path, request: Request) -> None:
 
 def _build(environment: Path, request: Request) -> None:
     """Build an environment from the request's wheels, and check that its program starts."""
+    require_visible(sys.executable)
     pip = _wheel_of_pip()
     shutil.rmtree(environment, ignore_errors=True)
     require_space(OPT, _SPACE_BYTES)
@@ -212,7 +215,7 @@ def _wheel_of_pip() -> Path:
         for directory in filter(None, [of_distribution, bundled]):
             if wheel := next(Path(directory).rglob("pip-*.whl"), None):
                 return wheel
-    raise InstallError("Python has no venv; install it, on Debian and Ubuntu with: sudo apt-get install python3-venv")
+    raise InstallError("Python has no venv; install it, on Debian and Ubuntu with: sudo apt-get install python3.15-venv")
 
 
 def _pip_arguments(request: Request, wheels: Path) -> list[str]:
@@ -238,6 +241,13 @@ def _depends_on_raftctl(wheel: Path) -> bool:
     except zipfile.BadZipFile:  # pip reports that, if it needs the wheel
         return False
     return re.search(rb"(?im)^Requires-Dist: *raftctl(?![\w.-])", about) is not None
+
+
+def require_visible(*paths: str) -> None:
+    """Refuse an environment or an interpreter in a directory that the service cannot see."""
+    for path in (Path(one).resolve() for one in paths):
+        if any(path.is_relative_to(ROOT / directory) for directory in _HIDDEN):
+            raise InstallError(f"a service cannot run {path}; install Python and the package below /opt or /usr")
 
 
 def require_space(path: Path, needed: int) -> None:

@@ -36,12 +36,13 @@ _RAFTCTL_WHEEL: Final = r"raftctl-(?P<version>[\w.+]+)-.+\.whl"
 _FIND_PYTHON: Final = """
 PATH=$PATH:/usr/sbin
 for python in "$(dirname "$(readlink -m "$RAFT_INSTALL_ROOT/usr/local/bin/raft-engine")")/python" \\
-        "$RAFT_INSTALL_ROOT/usr/bin/python3" python3 /usr/bin/python3.1[0-9]; do
-    "$python" -I -c 'import tomllib' 2>/dev/null && exec "$python" -I -c "$1"
+        "$RAFT_INSTALL_ROOT"/usr/bin/python3 python3 "$RAFT_INSTALL_ROOT"/usr/local/bin/python3 \\
+        "$RAFT_INSTALL_ROOT"/usr/bin/python3.[1-9][0-9] "$RAFT_INSTALL_ROOT"/usr/local/bin/python3.[1-9][0-9]; do
+    "$python" -I -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null && exec "$python" -I -c "$1"
 done
-echo '"the machine has no Python 3.11 or later; install it together with its module venv"'
+echo '"the machine has no Python 3.15 or later; install it with its module venv, as python3.15 in /usr/bin or /usr/local/bin"'
 """
-"""A shell script that finds a Python 3.11 or later on the machine, and runs its first argument with it.
+"""A shell script that finds a Python 3.15 or later on the machine, and runs its first argument with it.
 
 The Python of the installed environment is tried first, and then those of the system. If none will do, the script prints
 a JSON string in place of a report, which `deliver` takes as the reason for the failure.
