@@ -11,6 +11,7 @@ from typing import Final
 from tests.acceptance.pages import calm
 from tests.rehearsal.balancer import admit_balancer
 from tests.rehearsal.hosts import Host
+from tests.rehearsal.image import DEBIAN_PYTHON, PYTHON
 from tests.rehearsal.names import NAME, with_names
 from tests.rehearsal.shell import Shell
 from tests.rehearsal.wheels import RELEASED_WHEELS, ROOT, WHEELS
@@ -45,7 +46,9 @@ def install_raftctl(operator: Shell, wheels: Path) -> None:
     """Give the operator the directory `wheels`, and the raftctl that is in it."""
     shutil.rmtree(operator.home / "wheels", ignore_errors=True)
     shutil.copytree(wheels, operator.home / "wheels")
-    operator.type_in_linux("python3 -m venv .local && .local/bin/pip install -qU --no-index --find-links wheels raftctl")
+    python = DEBIAN_PYTHON if wheels == RELEASED_WHEELS else PYTHON
+    operator.type_in_linux(f"rm -rf .local/bin/python* .local/lib && {python} -m venv .local")
+    operator.type_in_linux(".local/bin/pip install -qU --no-index --find-links wheels raftctl")
 
 
 def accept_host_key(operator: Shell, host: Host) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.acceptance.releases import LAST_RELEASE, RELEASED
+from tests.rehearsal.image import DEBIAN_PYTHON, PYTHON
 from tests.rehearsal.programs import run
 from tests.rehearsal.sandbox import CONFINED, SCRATCH
 
@@ -21,7 +22,7 @@ RELEASED_WHEELS: Final = SCRATCH / "released-wheels"
 MISSING_MODULE: Final = "forgotten_dependency"
 PIP: Final = (*CONFINED, "env", f"TMPDIR={SCRATCH}", sys.executable, "-m", "pip", "--quiet", "--no-input")
 PLATFORMS: Final = ("linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, 37)))
-DEBIAN_12: Final = ("--python-version=3.11", *(f"--platform={name}_{platform.machine()}" for name in PLATFORMS))
+DEBIAN_12: Final = tuple(f"--platform={name}_{platform.machine()}" for name in PLATFORMS)
 
 
 def collect_wheels(package: Path | None) -> None:
@@ -29,7 +30,7 @@ def collect_wheels(package: Path | None) -> None:
     if package is None:
         print("Building a wheel of this clone.")
         package = _build(ROOT, SCRATCH)
-    _download(str(package), WHEELS)
+    download(PYTHON, WHEELS, package)
 
 
 def collect_released_wheels() -> None:
@@ -38,7 +39,7 @@ def collect_released_wheels() -> None:
     print(f"Building a wheel of {version}.")
     source = SCRATCH / "released.tar"
     run("git", "-C", ROOT, "archive", "--prefix=raftctl/", "--output", source, commit)
-    _download(_build(source, SCRATCH / version, "RAFT_ENGINE_COMPILED=0"), RELEASED_WHEELS)
+    download(DEBIAN_PYTHON, RELEASED_WHEELS, _build(source, SCRATCH / version, "RAFT_ENGINE_COMPILED=0"))
 
 
 def write_broken_wheels(directory: Path) -> None:
@@ -50,7 +51,7 @@ def write_broken_wheels(directory: Path) -> None:
     with zipfile.ZipFile(wheel) as source, zipfile.ZipFile(directory / wheel.name.replace(old, new), "w") as target:
         for entry in source.infolist():
             content = source.read(entry)
-            if entry.filename.endswith(("/METADATA", "/RECORD", "/__init__.py")):
+            if entry.filename.endswith(("/METADATA", "/RECORD", "/__init__.py", "/build.py")):
                 content = content.replace(old.encode(), new.encode())
             if entry.filename == "raft_engine/__init__.py":
                 content += f"import sys\nif 'serve' in sys.argv:\n    import {MISSING_MODULE}\n".encode()
@@ -64,5 +65,7 @@ def _build(source: Path, directory: Path, *variables: str) -> Path:
     return wheel
 
 
-def _download(wheel: Path | str, directory: Path) -> None:
-    run(*PIP, "download", *DEBIAN_12, "--only-binary=:all:", "--dest", directory, wheel)
+def download(python: str, directory: Path, *requirements: Path | str) -> None:
+    """Collect wheels for one of the hosts' Pythons."""
+    version = f"--python-version={python.removeprefix('python')}"
+    run(*PIP, "download", version, *DEBIAN_12, "--only-binary=:all:", "--dest", directory, *requirements)

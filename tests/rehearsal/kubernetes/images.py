@@ -1,6 +1,6 @@
 """Makes the pods' images without a registry, and loads them into containerd.
 
-An image of the project has three layers: Debian 12 with its Python, the dependencies, and the project, which is not
+An image of the project has three layers: Debian 12 with Python, the dependencies, and the project, which is not
 compiled. The last stage of the tree's Dockerfile gives the rest. After a change, only the last layer is built and sent.
 """
 
@@ -25,11 +25,11 @@ import msgspec
 from tests.acceptance.releases import LAST_RELEASE, OLDER_RELEASES
 from tests.acceptance.releases import RELEASED as COMMITS
 from tests.rehearsal.hosts import Host
-from tests.rehearsal.image import IMAGE
+from tests.rehearsal.image import DEBIAN_PYTHON, IMAGE, PYTHON
 from tests.rehearsal.kubernetes.layers import TOOLS, changes, keep, named
 from tests.rehearsal.programs import run
 from tests.rehearsal.sandbox import SCRATCH
-from tests.rehearsal.wheels import DEBIAN_12, PIP, ROOT
+from tests.rehearsal.wheels import PIP, ROOT, download
 
 NEW: Final = "raft-engine:new"
 """The image of this tree."""
@@ -75,7 +75,7 @@ def build_of_this_tree(*names: str) -> Image:
             if (ROOT / name).is_file() and not name.startswith("tests/"):
                 Path(tree, name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(ROOT / name, Path(tree, name))
-        return _build(Path(tree), list(names or NAMES_OF_NEW))
+        return _build(Path(tree), list(names or NAMES_OF_NEW), PYTHON)
 
 
 def build_of_last_release() -> Image:
@@ -90,7 +90,7 @@ def _build_release(version: str, tree: Path, name: str) -> Image:
     tree.mkdir()
     run("git", "-C", ROOT, "archive", "--output", SCRATCH / "released.tar", COMMITS[version])
     run("tar", "--extract", "--file", SCRATCH / "released.tar", "--directory", tree)
-    return _build(tree, [name])
+    return _build(tree, [name], DEBIAN_PYTHON)
 
 
 def kept(name: str) -> Image:
@@ -154,9 +154,9 @@ def last_stage(dockerfile: str) -> tuple[list[str], dict[str, Any]]:
     return commands, settings | {"Env": [f"{name}={value}" for name, value in variables.items()]}
 
 
-def _build(tree: Path, names: list[str]) -> Image:
+def _build(tree: Path, names: list[str], python: str) -> Image:
     commands, settings = last_stage((tree / "deploy/container/Dockerfile").read_text("utf-8"))
-    dependencies = _dependencies(tree)
+    dependencies = _dependencies(tree, python)
     wheels = tree / "wheels"
     run("env", "RAFT_ENGINE_COMPILED=0", *PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", wheels, tree)
     install = "/opt/raft/bin/pip install --no-cache-dir --no-index --no-deps /mnt/*.whl"
@@ -167,14 +167,14 @@ def _build(tree: Path, names: list[str]) -> Image:
     return image
 
 
-def _dependencies(tree: Path) -> Path:
+def _dependencies(tree: Path, python: str) -> Path:
     required = tomllib.loads((tree / "pyproject.toml").read_text("utf-8"))["project"]["dependencies"]
     constraints = tree / "constraints.txt"
-    layer = named("dependencies", IMAGE, required, constraints.read_text("utf-8"))
+    layer = named("dependencies", IMAGE, python, required, constraints.read_text("utf-8"))
     if not layer.exists():
         wheels = Path(tempfile.mkdtemp(dir=SCRATCH))
-        run(*PIP, "download", *DEBIAN_12, "--only-binary=:all:", "--constraint", constraints, "--dest", wheels, *required)
-        script = "python3 -m venv /opt/raft && /opt/raft/bin/pip install --no-cache-dir --no-index /mnt/*.whl"
+        download(python, wheels, "--constraint", constraints, *required)
+        script = f"{python} -m venv /opt/raft && /opt/raft/bin/pip install --no-cache-dir --no-index /mnt/*.whl"
         keep(changes(script, below=[IMAGE], files=wheels), layer)
     return layer
 
