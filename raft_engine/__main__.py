@@ -20,12 +20,10 @@ directory is in use, or the directory is not as expected; 10 the engine failed (
 from __future__ import annotations
 
 import sys
+lazy from collections.abc import Sequence
 
 from raft_engine.common.system import signals
-
-TYPE_CHECKING = False  # importing `typing` would delay the handling of signals
-if TYPE_CHECKING:
-    from collections.abc import Sequence
+lazy from raft_engine.commands import program  # only once the signals are handled
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -34,7 +32,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         signals.end_while_loading()
         if sys.argv[1:2] == ["serve"]:
             signals.defer_hangup()
-    from raft_engine.commands import program
 
     if arguments is None:
         signals.allow_interrupts()

@@ -1,11 +1,13 @@
-"""Reports which build of the engine runs: plain Python, or with compiled modules.
+"""Reports which version and which build of the engine runs: plain Python, or with compiled modules.
 
-Both are built from the same source and behave alike (docs/raft-engine.md).
+Both builds come from the same source and behave alike (docs/raft-engine.md).
 """
 
 from __future__ import annotations
 
 from importlib.util import find_spec
+
+__version__ = "0.10.0"
 
 
 def is_compiled() -> bool:

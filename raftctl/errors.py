@@ -16,6 +16,8 @@ from raftctl.advice import Advice, Hint
 from raftctl.error_codes import ExitCode as ExitCode  # noqa: PLC0414 (exported)
 from raftctl.error_codes import Meaning, Trait, meaning_of
 
+CREDENTIALS_HINT: Final = "pass a token with --token-file; a certificate (--cert and --key) counts only if no token is set"
+
 _LOGIN_IN_URL: Final = r"""(?x)
     (:/+)                             # the end of the scheme
     (?:

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+lazy import psutil
 
 from raft_engine.common.settings.class_setting import CLASS_OPTION, SHARED
 from raft_engine.common.settings.node_toml import parse_node_toml
@@ -37,6 +38,7 @@ from raftctl.config.paths import config_path, path_of, state_path, variable_path
 from raftctl.config.writable import check_writable
 from raftctl.deadline import poll
 from raftctl.errors import CtlError, usage
+lazy from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node
 
 CLUSTER: Final = "dev"
 CONTEXT: Final = "dev"
@@ -430,8 +432,6 @@ class Sandbox:
         return self.directory / "certs"
 
     def _make_certificates(self) -> None:
-        from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node  # noqa: PLC0415 (loads cryptography)
-
         folder = CertificateFolder(self._certificates)
         folder.make_authority(self.state.cluster)
         folder.issue([wanted_node(number, ["localhost"]) for number in self.state.nodes])
@@ -530,8 +530,6 @@ def listens(pid: int, port: int) -> bool:
 
 def pids_listening_at(port: int, ips: Collection[str] | None = None) -> list[int]:
     """Return the processes that listen at a port, on one of `ips` if given. Only root sees those of other users."""
-    import psutil  # noqa: PLC0415 (only local processes need it)
-
     listening = [(one.pid, one.laddr) for one in psutil.net_connections("tcp") if one.status == psutil.CONN_LISTEN]
     return [pid for pid, at in listening if pid and at and at.port == port and (ips is None or at.ip in ips)]
 

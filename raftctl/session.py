@@ -10,7 +10,7 @@ import math
 import os
 from collections.abc import Callable, Container, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from raft_engine.common.tls import why_exposed
 from raftctl.advice import FILE, NAME, Advice, Command, Hint, OtherCommand, TypedCommand
@@ -37,22 +37,22 @@ from raftctl.config.paths import config_path
 from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.credentials.renewal import FOLDER, how_to_renew, in_folder
 from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning
-from raftctl.errors import CtlError, ExitCode
+from raftctl.errors import CREDENTIALS_HINT, CtlError, ExitCode
 from raftctl.keys.engine_client import EngineClient
 from raftctl.output import second_try
 from raftctl.output.prompt import Tier, check_name, confirm, is_interactive, missing_options
 from raftctl.output.render import Output, Part
 from raftctl.text import expiry, node_list, printable
-
-if TYPE_CHECKING:
-    from raftctl.client.etcd.etcd_client import EtcdClient
-    from raftctl.cluster.models import NodeStatus
+lazy from raftctl.client.etcd.connecting import connect
+lazy from raftctl.client.etcd.etcd_client import EtcdClient
+lazy from raftctl.cluster.models import NodeStatus
+lazy from raftctl.credentials.certificate_folder import CertificateFolder
+lazy from raftctl.credentials.folder_context import derived_context, folders_of, record_members
 
 _ELECTIONS: Final = 10
 """The number of election timeouts that a cluster with a quorum gets to elect a leader. Votes may split more than once."""
 _WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCode.CONFIG})
 """The exit codes of errors that missing or wrong credentials may cause."""
-CREDENTIALS_HINT: Final = "pass a token with --token-file; a certificate (--cert and --key) counts only if no token is set"
 _UNKNOWN_CREDENTIAL: Final = Advice(
     CREDENTIALS_HINT,
     "a new token or certificate works only once `cluster apply`, or a copy by hand, has delivered the tokens file",
@@ -135,8 +135,6 @@ class Session:
         settings = self.settings
         if settings.endpoints_if_any or settings.context or settings.engine is Engine.ETCD:
             return
-        from raftctl.credentials.certificate_folder import CertificateFolder  # noqa: PLC0415 (loads tomlkit)
-        from raftctl.credentials.folder_context import derived_context  # noqa: PLC0415
 
         if (folder := CertificateFolder(Path(FOLDER))).machines:
             self.assume_context(derived_context(folder, settings))
@@ -259,8 +257,6 @@ class Session:
             self.output.note(Advice(text, Command("context export", cert=FILE), "for a token, pass --token-file instead"))
 
     def _update_directory(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
-        from raftctl.credentials.folder_context import folders_of, record_members  # noqa: PLC0415 (loads tomlkit)
-
         folders = folders_of(self.settings)
         for folder in folders:
             if record_members(folder, before, after):
@@ -363,8 +359,6 @@ class Session:
 
     def _new_etcd_client(self, endpoints: Sequence[str], other_cluster_tls: Tls | None) -> ClusterClient:
         """Return a client of etcd. `other_cluster_tls` replaces the certificates of the settings, but not their login."""
-        from raftctl.client.etcd.connecting import connect  # noqa: PLC0415 (the client that wraps grpc)
-
         row = COMMANDS[self.command]
         if row.etcd is None or row.instead:  # `instead` names what replaces the command on etcd
             raise CtlError("not_supported", f"{self.command} does not work on etcd", hint=instead_on_etcd(self.command))

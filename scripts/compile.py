@@ -21,8 +21,8 @@ ROOT = Path(__file__).resolve().parent.parent
 COPY = ROOT / ".compiled"
 SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
 MARKER = COPY / f"built{SUFFIX}.txt"
-"""One for each kind of Python: machine code of 3.11 and of 3.12 lies side by side, and that of
-3.11.2 serves 3.11.7 as well.
+"""One for each kind of Python: machine code of 3.15 and of 3.16 lies side by side, and that of
+3.15.0 serves 3.15.1 as well.
 """
 LOG = COPY / "build.log"
 COPIED = ("raft_engine", "raftctl", "tests", "benchmarks", "completions", "deploy", "docs", "examples", "scripts", "spec")

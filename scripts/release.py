@@ -71,7 +71,7 @@ def check_inputs(pythons: list[str]) -> None:
             f"error: these changes are not committed:\n{changes}hint: a release is built from a commit; commit or remove them"
         )
     version = PROJECT["version"]
-    for name in ("raft_engine/__init__.py", "raftctl/__init__.py"):
+    for name in ("raft_engine/build.py", "raftctl/__init__.py"):
         if f'__version__ = "{version}"' not in (ROOT / name).read_text("utf-8"):
             sys.exit(f'error: {name} does not have the version of pyproject.toml\nhint: set __version__ = "{version}" there')
     for python in pythons:

@@ -1,8 +1,7 @@
 #!/bin/sh
 # test_slice.sh PYTHON lowest|pinned|newest: runs the demo and the tests that depend most on libraries and on the interpreter, in an
 # environment of its own. `lowest` installs each dependency of the package at the lowest version that pyproject.toml allows,
-# and `newest` at its newest release, whatever the upper bound. With SLICE=bytecode, only the tests of the code that reads
-# bytecode or syntax trees run.
+# and `newest` at its newest release, whatever the upper bound.
 set -eu
 cd "$(dirname "$0")/.."
 python=$1
@@ -21,10 +20,8 @@ else
 fi
 "$uv" pip install --quiet --python "$home" --overrides "$home/versions.txt" --editable . --group pytest
 
-"$home/bin/python" -m pytest -q --tier quick --tier slow tests/recipes/test_uses.py tests/recipes/test_fingerprints.py tests/recipes/test_unrepeatable.py
-[ "${SLICE:-}" != bytecode ] || exit 0
-
 "$home/bin/python" -m pytest -q -n 4 --dist worksteal --tier quick --tier slow \
+    tests/recipes/test_uses.py tests/recipes/test_fingerprints.py tests/recipes/test_unrepeatable.py \
     tests/common tests/kv/disk/test_disk_store.py tests/recipes/test_classes.py tests/service/test_sync.py tests/transport/test_tls.py \
     tests/management/test_conformance.py tests/management/test_framing.py tests/management/test_kv_routes.py tests/management/test_large_replies.py \
     tests/recipes/test_connections.py tests/raftctl/credentials/test_cert.py tests/raftctl/config/test_config_editing.py \

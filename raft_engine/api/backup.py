@@ -20,8 +20,8 @@ from typing import Final, NamedTuple, Self
 
 import msgspec
 
-from raft_engine import __version__
 from raft_engine.api.backup_stream import BackupStream
+from raft_engine.build import __version__
 from raft_engine.common.system.cleanup import on_error
 from raft_engine.common.system.pacer import ReadPacer, awaited
 from raft_engine.common.system.threads import in_thread

@@ -35,7 +35,7 @@ def limit_arenas() -> bool:
     Returns:
         Whether this C library has arenas. Other libraries need no limit.
     """
-    import ctypes
+    import ctypes  # noqa: PLC0415 (Python can be built without it)
 
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     settings = {

@@ -26,7 +26,7 @@ from typing import Any, BinaryIO, Final, NamedTuple
 
 import msgspec
 
-from raft_engine import __version__
+from raft_engine.build import __version__
 from raft_engine.commands.entries import entry_head
 from raft_engine.errors import StorageError, StorageFailed
 from raft_engine.kv.disk.disk_store import newest_file

@@ -10,8 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from typing import Final, NamedTuple
 
-from raft_engine import __version__
-from raft_engine.build import describe_build
+from raft_engine.build import __version__, describe_build
 from raft_engine.commands import accept_copy, backup, inspect, install, new_cluster, serve, set_address, wipe
 from raft_engine.commands.deployment import deployment_of
 from raft_engine.commands.exit_codes import INTERRUPTED, READER_GONE, exit_code

@@ -14,6 +14,8 @@ import signal
 import sys
 from typing import Final
 
+lazy import uvloop
+
 from raft_engine.commands.allocator import limit_arenas
 from raft_engine.commands.exit_codes import DIRECTORY, DONE, ENGINE_FAILED, exit_code
 from raft_engine.commands.logs import FORMATS, log_failure, log_to_stderr
@@ -26,6 +28,22 @@ from raft_engine.common.system.signals import defer_hangup, had_hangup
 from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed, WrongDirectory
 from raft_engine.lifecycle.retries import STAY_HINT, is_disk_full, may_pass, stays_on_full_disk
 from raft_engine.server.node_config import NodeConfig, load_node_config
+lazy from raft_engine.commands.addresses import check_apart, why_not
+lazy from raft_engine.commands.directory import check_usable, why_not_new
+lazy from raft_engine.commands.next_start import NextStart
+lazy from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
+lazy from raft_engine.lifecycle.class_guard import check_setting_stays
+lazy from raft_engine.lifecycle.kind_guard import check_kind
+lazy from raft_engine.server.address_warnings import address_warnings
+lazy from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
+lazy from raft_engine.server.certificate_watch import load_or_refuse
+lazy from raft_engine.server.key_value_host import KeyValueHost
+lazy from raft_engine.server.node import Node
+lazy from raft_engine.server.node_config import why_not_reached
+lazy from raft_engine.server.settings_file import SettingsFile
+lazy from raft_engine.service.served_class import ServedHost, check_data, chosen_class
+lazy from raft_engine.storage.recovery_hints import name_node
+lazy from raft_engine.types.machine_kind import MachineKind
 
 SUMMARY: Final = "Run a node in the foreground."
 CHECK_SUMMARY: Final = "Check a node's settings."
@@ -102,10 +120,6 @@ def _failed_with(error: RaftError, *names: str) -> bool:
 
 
 def _serve(options: argparse.Namespace) -> int:
-    import uvloop
-
-    from raft_engine.commands.addresses import check_apart
-    from raft_engine.storage.recovery_hints import name_node
 
     config = load_node_config(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft, dual_stack=config.dual_stack)
@@ -132,14 +146,6 @@ def run_check(options: argparse.Namespace) -> int:
       It is an error if the last start had `state_machine.class`.
     - Data that is found at another path causes only a warning.
     """
-    from raft_engine.commands.addresses import check_apart, why_not
-    from raft_engine.commands.directory import check_usable, why_not_new
-    from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
-    from raft_engine.server.address_warnings import address_warnings
-    from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
-    from raft_engine.server.certificate_watch import load_or_refuse
-    from raft_engine.server.node_config import why_not_reached
-
     config = load_node_config(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft, dual_stack=config.dual_stack)
     loaded_tls = load_or_refuse(config.tls, config.node_id)
@@ -172,11 +178,6 @@ def _check_state_machine(config: NodeConfig, options: argparse.Namespace) -> str
         ConfigError: The class cannot be used.
         WrongDirectory: The data belongs to another state machine.
     """
-    from raft_engine.lifecycle.class_guard import check_setting_stays
-    from raft_engine.lifecycle.kind_guard import check_kind
-    from raft_engine.service.served_class import check_data, chosen_class
-    from raft_engine.types.machine_kind import MachineKind
-
     data = options.data or config.data_dir
     if choice := chosen_class(config, options.state_machine):
         check_data(data, choice)
@@ -220,12 +221,6 @@ def _about_ports(config: NodeConfig) -> list[str]:
 
 async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     """Run the node until it ends. Return whether it ended because its engine failed."""
-    from raft_engine.commands.next_start import NextStart
-    from raft_engine.server.key_value_host import KeyValueHost
-    from raft_engine.server.node import Node
-    from raft_engine.server.settings_file import SettingsFile
-    from raft_engine.service.served_class import ServedHost, chosen_class
-
     choice = chosen_class(config, options.state_machine)
     host = KeyValueHost() if choice is None else ServedHost(*choice)
     ending = asyncio.Event()

@@ -36,6 +36,8 @@ from raft_engine.storage.identity import load_identity
 from raft_engine.storage.inspect.lock_holder import holder_of
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId, entry_text
+lazy from raft_engine.kv.expiry import is_expiry
+lazy from raft_engine.recipes.versions.announcing import is_written_unasked
 
 SUMMARY: Final = "Move a stopped node's log and snapshots aside. The node keeps its vote and catches up later."
 RESTORE_SUMMARY: Final = "Put a stopped node's old data back after a wipe or new-cluster command."
@@ -124,10 +126,6 @@ def run_restore(options: argparse.Namespace) -> int:
 
 
 def _is_housekeeping(data: bytes) -> bool:
-    # Imported here, because a wipe needs neither, and a rebuilt node is away while that command starts.
-    from raft_engine.kv.expiry import is_expiry
-    from raft_engine.recipes.versions.announcing import is_written_unasked
-
     return is_expiry(data) or is_written_unasked(data)
 
 

@@ -16,14 +16,15 @@ import time
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 import msgspec
+lazy from cryptography import x509
+lazy from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+lazy from cryptography.hazmat.primitives.serialization import Encoding
 
 from raft_engine.common.pem import BEGIN
-
-if TYPE_CHECKING:
-    from cryptography import x509
 
 _NAME_PARTS: Final = frozenset({"CN", "O", "OU"})
 _PURPOSE_NAMES: Final = {"1.3.6.1.5.5.7.3.1": "serverAuth", "1.3.6.1.5.5.7.3.2": "clientAuth", "2.5.29.37.0": "any"}
@@ -88,9 +89,6 @@ def read_certificates(pem: bytes) -> tuple[Certificate, ...]:
     Raises:
         ValueError: One of the certificates is damaged.
     """
-    from cryptography import x509
-    from cryptography.hazmat.primitives.serialization import Encoding
-
     if BEGIN not in pem:
         return ()
     try:
@@ -109,8 +107,6 @@ def read_certificate(der: bytes) -> Certificate:
     Raises:
         ValueError: The certificate is damaged.
     """
-    from cryptography import x509
-
     try:
         return _described(_parsed(der), der)
     except (
@@ -126,9 +122,6 @@ def read_certificate(der: bytes) -> Certificate:
 
 def key_type(certificate: Certificate) -> str:
     """Return the type of a certificate's key, such as `RSA`, `P-256` or `Ed25519`."""
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
-
     try:
         key = _parsed(certificate.der).public_key()
     except UnsupportedAlgorithm, ValueError:
@@ -149,8 +142,6 @@ def _has_signed(issuer: bytes, certificate: bytes) -> bool:
 
     The result is cached, because every status request and every scrape needs it.
     """
-    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-
     signer = _parsed(issuer)
     signed = _parsed(certificate)
     try:
@@ -181,8 +172,6 @@ def seconds(time_utc: str) -> float:
 
 
 def _parsed(der: bytes) -> x509.Certificate:
-    from cryptography import x509
-
     with _any_serial_number():
         return x509.load_der_x509_certificate(der)
 
@@ -203,8 +192,6 @@ def _any_serial_number() -> Iterator[None]:
 
 
 def _described(certificate: x509.Certificate, der: bytes) -> Certificate:
-    from cryptography import x509
-
     hosts = []
     addresses = []
     purposes = []

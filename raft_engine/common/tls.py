@@ -273,12 +273,8 @@ def client_context(
 
 
 def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *, accept_expired: bool) -> None:
-    """Load the files. `ssl.create_default_context` is not used, because since Python 3.13 it
-    refuses CAs without key identifiers.
-    """
+    """Load the files. `ssl.create_default_context` is not used, because it refuses CAs without key identifiers."""
     context.minimum_version = least
-    # Early releases of Python 3.11, such as Debian 12's, would take a cut connection for the end of a reply.
-    context.options &= ~int(getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0))
     # An intermediate CA in `ca` is sufficient, as it is for curl.
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     if accept_expired:

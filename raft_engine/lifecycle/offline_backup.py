@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from raft_engine import __version__
+from raft_engine.build import __version__
 from raft_engine.common.history_keys import HISTORY_PREFIX
 from raft_engine.errors import StorageError
 from raft_engine.kv.disk.disk_store import DiskStore

@@ -382,7 +382,7 @@ class Holder:
         leaving = self.leave()
         try:
             self._style.start(leaving, f"lock-{self.name}")
-        except RuntimeError:  # Python 3.12 starts no thread during the exit, at whose end leaving.py tries again
+        except RuntimeError:  # Python starts no thread during the exit, at whose end leaving.py tries again
             leaving.close()
 
     async def release(self) -> bool:

@@ -15,13 +15,13 @@ import os
 import signal
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from raft_engine import __version__, is_compiled
 from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
+from raft_engine.build import __version__, is_compiled
 from raft_engine.common.programs import with_algorithm
 from raft_engine.common.system.threads import in_daemon_thread, in_thread, release_threads
 from raft_engine.core.reporting import removal_alarm
@@ -67,9 +67,7 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, is_removed
 from raft_engine.types.outcomes import Refusal
-
-if TYPE_CHECKING:
-    from raft_engine.management.http.server import ManagementServer
+lazy from raft_engine.management.http.server import ManagementServer
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -368,8 +366,6 @@ class Node:
 
     async def _listen(self) -> None:
         if self.config.listen_management:
-            from raft_engine.management.http.server import ManagementServer  # an application may have no endpoint
-
             host_name, _, port = self.config.listen_management.rpartition(":")
             self._server = ManagementServer(self, self._management_stack)
             await self._server.start(host_name.strip("[]"), int(port))

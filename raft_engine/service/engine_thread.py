@@ -12,6 +12,8 @@ from contextlib import suppress
 from threading import Thread, current_thread
 from typing import Any
 
+lazy import uvloop
+
 from raft_engine.errors import ConfigError
 from raft_engine.runtime.cross_thread import awaited_result_of, check_process, result_of, submit
 
@@ -31,7 +33,7 @@ class EngineThread:
         _refuse_greenlets()
         self._process = os.getpid()
         self._stopping = asyncio.Event()
-        self._loop = _new_loop()
+        self._loop = uvloop.new_event_loop()
         self._thread = Thread(target=self._serve_until_stopped, name="raft-engine", daemon=True)
         self._thread.start()
 
@@ -98,12 +100,3 @@ def _refuse_greenlets() -> None:
             "the engine needs a real thread, and gevent or eventlet has replaced threads in this process; "
             "run the node with raft-engine serve --config FILE --state-machine Shared, and use raft_engine.sync.connect here"
         )
-
-
-def _new_loop() -> asyncio.AbstractEventLoop:
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.new_event_loop()
-    loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
-    return loop

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from raft_engine.api.arguments import number
 from raft_engine.api.pending_write import timed_out
@@ -32,9 +32,7 @@ from raft_engine.types.ids import LogIndex, NodeId, Ticket
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, ServerState
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, TriggerOutcome, WriteOutcome
-
-if TYPE_CHECKING:
-    from raft_engine.service.forwarder import Forwarder
+lazy from raft_engine.service.forwarder import Forwarder
 
 
 class Look(Protocol):

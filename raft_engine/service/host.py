@@ -7,7 +7,7 @@ import functools
 import logging
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -35,9 +35,8 @@ from raft_engine.types.deploys import Needs, SetAside
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
-
-if TYPE_CHECKING:
-    from raft_engine.management.app import ManagementApp
+lazy from raft_engine.management.app import ManagementApp
+lazy from raft_engine.management.mounted import NO_TOKENS, NO_TOKENS_HINT, MountedApp
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -211,9 +210,6 @@ class ApplicationHost(Host):
         await self.node.close()
 
     def _management_app(self) -> Any:
-        from raft_engine.management.app import ManagementApp
-        from raft_engine.management.mounted import NO_TOKENS, NO_TOKENS_HINT, MountedApp
-
         if self._app is None:
             self._app = ManagementApp(self.node)
             for alarm in self._mount_alarms():

@@ -42,7 +42,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from raft_engine import __version__
+from raft_engine.build import __version__
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import LENGTH, WIRE_VERSION, pack_peer
 from raft_engine.transport.credentials import NodeTls

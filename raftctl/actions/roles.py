@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from raftctl.errors import CtlError
-from raftctl.session import CREDENTIALS_HINT, Session
+from raftctl.errors import CREDENTIALS_HINT, CtlError
+from raftctl.session import Session
 
 ROLES: Final[Mapping[str, str]] = {
     **dict.fromkeys(("delete_prefix", "import_keys", "restore_keys"), "write"),

@@ -47,8 +47,7 @@ from raftctl.cluster.observation import NO_NODE, Absence, NodeReport, Observatio
 from raftctl.cluster.sites import site_among, site_of
 from raftctl.cluster.states import Flow, Role
 from raftctl.config.endpoint_url import ENDPOINT_HINT, host_and_port
-from raftctl.errors import IS_IT_THERE
-from raftctl.session import CREDENTIALS_HINT
+from raftctl.errors import CREDENTIALS_HINT, IS_IT_THERE
 from raftctl.text import human_bytes, human_ms, node_list
 
 ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000

@@ -8,17 +8,14 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from raft_engine.common.system.forks import PerProcess
 from raftctl.client import transport
 from raftctl.client.http_types import Reply
 from raftctl.client.transport import Attempt, Exchange, NotSentError, Route
 from raftctl.config.endpoint_url import host_and_port
-
-if TYPE_CHECKING:
-    from raft_engine.common.net.pool import Waiting
-    from raftctl.client.blocking_connection import BlockingConnection
+lazy from raft_engine.common.net.pool import Waiting
+lazy from raftctl.client.blocking_connection import BlockingConnection
 
 
 class IdleConnections:
@@ -60,8 +57,6 @@ class Transport:
     """
 
     def __init__(self) -> None:
-        from raftctl.client.blocking_connection import BlockingConnection  # noqa: PLC0415 (httpx loads slowly)
-
         self._connect = BlockingConnection
         self._idle = idle = PerProcess(IdleConnections)
         weakref.finalize(self, lambda: idle.get().close())

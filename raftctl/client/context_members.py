@@ -10,6 +10,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.file import ContextEntry, find_context, read_config
 from raftctl.config.settings import Settings, urls_in
+lazy from raftctl.config.editing import change_context
 
 
 def addresses_in(observed: Observation) -> dict[str, str]:
@@ -23,8 +24,6 @@ def follow_members(context: str, before: Mapping[str, str], after: Mapping[str, 
     Raises:
         CtlError: `config` if the configuration file cannot be changed.
     """
-    from raftctl.config.editing import change_context  # noqa: PLC0415 (loads tomlkit)
-
     entry = read_config().contexts.get(context)
     if entry is not None and after and _with_new_addresses(entry, before, after) != entry:
         change_context(context, lambda current: _with_new_addresses(current, before, after))

@@ -19,16 +19,15 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+lazy import httpx
 
 from raft_engine.common.net import exchange
 from raft_engine.common.net.lookups import SlowLookupError, wait_for_first_lookup, why_unresolved
 from raftctl.client.http_types import REPLY_BYTES_MAX, Reply
 from raftctl.client.proxy import proxy_for
 from raftctl.config.endpoint_url import host_and_port
-
-if TYPE_CHECKING:
-    import httpx
 
 KEEP_S: Final = 5.0
 """How long an idle connection is kept. Nodes and proxies keep idle connections much longer."""
@@ -179,8 +178,6 @@ class Exchange(exchange.Exchange):
 
     def build_request(self, trace: Callable[[str, dict[str, Any]], object]) -> httpx.Request:
         """Return the request. httpx calls `trace` at each stage, which must lead to the method of that name."""
-        import httpx  # noqa: PLC0415
-
         self.check_text()
         extensions = {"timeout": httpx.Timeout(self.reply_s, connect=self.connect_s).as_dict(), "trace": trace}
         return httpx.Request(
@@ -206,16 +203,12 @@ class Exchange(exchange.Exchange):
     @contextlib.contextmanager
     def translating(self) -> Iterator[None]:
         """Turn the errors of httpx into NotSentError and NoReplyError."""
-        import httpx  # noqa: PLC0415
-
         try:
             yield
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
             raise self._translated(error) from error
 
     def _translated(self, error: Exception) -> NotSentError | NoReplyError:
-        import httpx  # noqa: PLC0415
-
         is_invalid_url = not isinstance(error, httpx.HTTPError)
         could_not_connect = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
         failed_before_sending = bool(self.dialed_host) and not self.began_sending

@@ -5,7 +5,7 @@ A completion prints no errors and gives up early.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import typer
 
@@ -14,9 +14,7 @@ from raftctl.config.environment import is_on
 from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.settings import Engine, Flags
 from raftctl.errors import CtlError
-
-if TYPE_CHECKING:
-    from raftctl.cluster.observation import Observation
+lazy from raftctl.cluster.observation import Observation
 
 ANSWER_WITHIN: Final = "700ms"
 COMPLETE_WITHIN: Final = "2s"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftctl import signals
 from raftctl.advice import Advice, Command
@@ -14,9 +14,8 @@ from raftctl.config.settings import Engine, Flags
 from raftctl.config.warning import warnings_to
 from raftctl.deadline import timeout_meaning_of
 from raftctl.errors import CtlError, ExitCode
-
-if TYPE_CHECKING:
-    from raftctl.session import Session
+lazy from raftctl.actions.recording import recorded
+lazy from raftctl.session import Session
 
 
 class TypedNode(str):
@@ -48,8 +47,6 @@ class Invocation:
     @property
     def session(self) -> Session:
         """The session of the command. Help and most completions need none, and so load no client and no rules."""
-        from raftctl.session import Session  # noqa: PLC0415
-
         self._session = self._session or Session(self._flags)
         return self._session
 
@@ -78,8 +75,6 @@ class Invocation:
 
     def call(self, path: str, function: Callable[..., None], values: Mapping[str, Any]) -> None:
         """Run the command that has the name `path` in the table of commands."""
-        from raftctl.actions.recording import recorded  # noqa: PLC0415 (as for `session`)
-
         session = self.session
         session.settings.check()
         session.run_nested = self.run_nested

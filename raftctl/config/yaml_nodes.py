@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+lazy import yaml
+
 from raftctl.errors import usage
 
 
@@ -34,8 +36,6 @@ def compose(data: bytes, encoding: str, where: str) -> tuple[str, Any]:
     Raises:
         CtlError: `usage` if the file is not YAML.
     """
-    import yaml  # noqa: PLC0415 (slow to load, and few commands need it)
-
     parser: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML may have been built without libyaml
     bases = (parser,) if issubclass(parser, yaml.composer.Composer) else (yaml.composer.Composer, parser)
 

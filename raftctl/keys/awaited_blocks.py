@@ -36,7 +36,7 @@ async def locked(store: Store, key: bytes, ttl_s: float, wait_s: float | None) -
     lost = _lost_locks.setdefault(task, set())
 
     async def interrupt_at_loss() -> None:
-        """Cancel the block until its work ends. Other code may swallow one cancellation, as `wait_for` does on 3.11."""
+        """Cancel the block until its work ends. Other code may swallow one cancellation."""
         nonlocal cancellations
         await lock.wait_lost()
         if not lost:

@@ -13,6 +13,10 @@ from contextlib import suppress
 from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
+lazy from rich.console import Console
+lazy from rich.table import Table as RichTable
+lazy from rich.text import Text
+
 from raftctl.output.folding import folded, pieces
 from raftctl.text import listed, printable
 
@@ -265,10 +269,6 @@ def _lines_of_row(row: Sequence[str], columns: Sequence[Column], leading_widths:
 
 def _by_rich(table: Table, widths: Sequence[int], *, color: bool) -> str:
     """Return the table as Rich draws it, with each cell folded to the width of its column."""
-    from rich.console import Console  # noqa: PLC0415
-    from rich.table import Table as RichTable  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
     rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="")
     for column in table.columns:
         title = Text.assemble((column.title, Tone.STRONG))

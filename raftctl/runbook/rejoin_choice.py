@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -52,9 +52,7 @@ from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.steps.source_check import SOURCE_AGREES
 from raftctl.session import Session
 from raftctl.text import printable
-
-if TYPE_CHECKING:
-    from raftctl.cluster.models import NodeStatus
+lazy from raftctl.cluster.models import NodeStatus
 
 _FAILED_READS: Final = frozenset({"storage_failed", "fatal", "internal"})
 """The errors with which a node reports that it has tried to read its log or its data, and has failed."""

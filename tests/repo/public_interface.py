@@ -68,7 +68,7 @@ class Item:
 @cache
 def _source(module: str) -> list[ast.stmt]:
     base = ROOT.joinpath(*module.split("."))
-    paths = [path for path in (base / "__init__.pyi", base / "__init__.py", base.with_suffix(".py")) if path.exists()]
+    paths = [path for path in (base / "__init__.py", base.with_suffix(".py")) if path.exists()]
     return ast.parse(paths[0].read_text("utf-8")).body if paths else []
 
 
@@ -86,8 +86,7 @@ def _definitions(body: list[ast.stmt]) -> dict[str, Item]:
 
 
 def _imports(module: str) -> dict[str, tuple[str, str]]:
-    statements = [one for node in _source(module) for one in (node.body if isinstance(node, ast.If) else [node])]
-    nodes = [node for node in statements if isinstance(node, ast.ImportFrom)]
+    nodes = [node for node in _source(module) if isinstance(node, ast.ImportFrom)]
     return {alias.asname or alias.name: (node.module or "", alias.name) for node in nodes for alias in node.names}
 
 

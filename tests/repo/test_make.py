@@ -45,7 +45,7 @@ def test_the_environment_is_made_again_only_for_another_python(tmp_path: Path):
 def test_a_python_that_does_not_fit_is_named(tmp_path: Path):
     ran = make(tmp_path, "PYTHON=false")
     assert ran.returncode != 0
-    assert ran.stderr.startswith("error: no Python 3.11 or later with the module venv among: false\nhint: install one")
+    assert ran.stderr.startswith("error: no Python 3.15 or later with the module venv among: false\nhint: install one")
 
 
 @pytest.mark.parametrize("target", [".tools/programs-installed", "clean"])

@@ -17,7 +17,7 @@ FILES = {
         '[build-system]\nrequires = []\nbuild-backend = "no_such_backend"\n'
         '[project]\nname = "unbuildable"\nversion = "1.2.3"\nclassifiers = []\n'
     ),
-    "raft_engine/__init__.py": '__version__ = "1.2.3"\n',
+    "raft_engine/build.py": '__version__ = "1.2.3"\n',
     "raftctl/__init__.py": '__version__ = "1.2.3"\n',
 }
 
@@ -57,7 +57,7 @@ def test_files_that_are_not_committed_are_named(clone):
     assert "notes.txt" in error_of_release(clone)
 
 
-@pytest.mark.parametrize("name", ["raft_engine/__init__.py", "raftctl/__init__.py"])
+@pytest.mark.parametrize("name", ["raft_engine/build.py", "raftctl/__init__.py"])
 def test_a_file_with_another_version_is_named(clone, name):
     (clone / name).write_text('__version__ = "1.2.30"\n', "utf-8")
     commit(clone)

@@ -21,6 +21,7 @@ import socket
 import threading
 import time
 from concurrent.futures import Future
+lazy import asyncio
 
 from raft_engine.common.net.hosts import is_ip_address
 from raft_engine.common.system.forks import PerProcess
@@ -143,8 +144,6 @@ def addresses_of(host: str, timeout_s: float) -> list[str]:
 
 async def awaited_addresses_of(host: str, timeout_s: float) -> list[str]:
     """Do what `addresses_of` does, without blocking the event loop or using its executor."""
-    import asyncio  # raftctl starts faster without it
-
     if is_ip_address(host):
         return [host]
     name = _name(host)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from typing import Final
+lazy from email.utils import parsedate_to_datetime
 
 _MAX_S: Final = 60.0
 """A maintenance page may name hours, and a call without a time limit should notice an earlier end."""
@@ -17,7 +18,6 @@ def retry_after_s(headers: Mapping[str, str]) -> float:
         return 0.0
     if text.isdecimal():
         return min(float(text), _MAX_S)
-    from email.utils import parsedate_to_datetime
 
     try:
         present = parsedate_to_datetime(date).timestamp() if (date := headers.get("date")) else time.time()

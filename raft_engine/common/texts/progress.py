@@ -6,12 +6,13 @@ import sys
 import time
 from collections import deque
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
+
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, Progress, TextColumn
+lazy from rich.table import Column
 
 from raft_engine.common.texts.quantities import human_bytes, human_seconds
-
-if TYPE_CHECKING:
-    from rich.progress import Progress
 
 _LINE_EVERY_S: Final = 2.0
 _RATE_OVER_S: Final = 5.0
@@ -40,10 +41,6 @@ class ProgressBar:
 
     def __enter__(self) -> Self:
         if sys.stderr.isatty() and not self._quiet:
-            from rich.console import Console
-            from rich.progress import BarColumn, Progress, TextColumn
-            from rich.table import Column
-
             console = Console(stderr=True, no_color=not self._color, highlight=False)
             bar = BarColumn(bar_width=16, complete_style="green", finished_style="green")
             room = max(1, console.width - 26)  # an echoed ^C must fit behind the text, or the wrong line is erased

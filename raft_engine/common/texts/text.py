@@ -10,6 +10,8 @@ import re
 from pathlib import Path
 from typing import Any, Final
 
+lazy import tomli
+
 BYTES_MAX: Final = 1024 * 1024
 """The settings of a large cluster need a hundredth of this size. Parsing 100 MB would take half a minute."""
 SAVE_AS_UTF_8: Final = "save the file as UTF-8"
@@ -81,8 +83,6 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
         UnreadableTextError: The text is not TOML. The message names the line, and any character
             that a word processor has substituted.
     """
-    import tomli
-
     try:
         return tomli.loads(text)
     except tomli.TOMLDecodeError as error:

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from datetime import datetime
 
 from raft_engine.common.texts.quantities import human_bytes
-
-if TYPE_CHECKING:
-    from datetime import datetime
 
 KEPT_FOR_UNDO: Final = "the node has not caught up, so its wipe may still be undone"
 KEPT_UNTIL_MEMBER: Final = "the node is not a running member with a leader"

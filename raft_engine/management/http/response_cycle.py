@@ -8,15 +8,13 @@ understand chunks. A large body is written only as fast as the client reads it.
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, RequestResponseCycle
+lazy from uvicorn._types import ASGISendEvent
 
 from raft_engine.management.http.flow import Flow
 from raft_engine.management.large_replies import LARGE_BODY, LargeBody
-
-if TYPE_CHECKING:
-    from uvicorn._types import ASGISendEvent
 
 _CLOSE = (b"connection", b"close")
 

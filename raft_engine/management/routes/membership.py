@@ -7,7 +7,7 @@ Source: openraft `raft/mod.rs` (`add_learner`, `change_membership`).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import LEADER_ONLY, Call, Routes, acted, check_address
@@ -19,9 +19,7 @@ from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.outcomes import RefusalCode
-
-if TYPE_CHECKING:
-    from raft_engine.api.raft import Raft
+lazy from raft_engine.api.raft import Raft
 
 _ID_MAX: Final = 2**63 - 1
 _CODES_OF_A_CHANGE: Final = (

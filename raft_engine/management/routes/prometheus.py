@@ -11,7 +11,6 @@ from __future__ import annotations
 import time
 from collections.abc import Container, Iterable, Mapping
 from itertools import accumulate
-from typing import TYPE_CHECKING
 
 from raft_engine.diagnostics.log_writer import log_writer
 from raft_engine.management.admission import descriptors_max, open_descriptors, polls_max
@@ -32,18 +31,16 @@ from raft_engine.types.messages import (
     VoteResponse,
 )
 from raft_engine.types.metrics import ServerState
-
-if TYPE_CHECKING:
-    from raft_engine.common.certificates import Certificate
-    from raft_engine.kv.expiry import ExpiryCounts
-    from raft_engine.kv.store import KeyValueStore
-    from raft_engine.management.context import Context
-    from raft_engine.management.control import NodeControl
-    from raft_engine.store_access.store_reads import Counts
-    from raft_engine.transport.credentials import LoadedTls, NodeTls
-    from raft_engine.types.comparison import Comparison
-    from raft_engine.types.counters import Counters
-    from raft_engine.types.metrics import RaftMetrics
+lazy from raft_engine.common.certificates import Certificate
+lazy from raft_engine.kv.expiry import ExpiryCounts
+lazy from raft_engine.kv.store import KeyValueStore
+lazy from raft_engine.management.context import Context
+lazy from raft_engine.management.control import NodeControl
+lazy from raft_engine.store_access.store_reads import Counts
+lazy from raft_engine.transport.credentials import LoadedTls, NodeTls
+lazy from raft_engine.types.comparison import Comparison
+lazy from raft_engine.types.counters import Counters
+lazy from raft_engine.types.metrics import RaftMetrics
 
 Sample = tuple[Mapping[str, object], float]
 """The labels and the value of one line."""

@@ -17,14 +17,14 @@ import ssl
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import msgspec
 
-from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
 from raft_engine.api.session import AskedToPause
+from raft_engine.build import __version__
 from raft_engine.common.net.endpoint_urls import endpoint_urls
 from raft_engine.common.net.exchange import NoResponseError, NotSentError
 from raft_engine.common.net.hosts import host_named
@@ -50,9 +50,7 @@ from raft_engine.recipes.client.leader_search import LeaderSearch
 from raft_engine.recipes.definition.calls import NoSuchCall, NotYetSupported
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
-
-if TYPE_CHECKING:
-    from raft_engine.common.net.awaited_pool import AwaitedPool
+lazy from raft_engine.common.net.awaited_pool import AwaitedPool
 
 CALLS_MAX: Final = 16
 """The most calls that one event loop sends at a time."""
@@ -181,7 +179,6 @@ def pool_class(style: Style) -> type[BlockingPool | AwaitedPool]:
     """Return the class of a style's connections, and import its library."""
     if style is BLOCKING:
         return BlockingPool
-    from raft_engine.common.net.awaited_pool import AwaitedPool
 
     return AwaitedPool
 

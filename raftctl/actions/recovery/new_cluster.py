@@ -31,9 +31,9 @@ from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import ENDPOINT_HINT, endpoint_url, host_and_port
 from raftctl.config.file import find_context
 from raftctl.config.known_clusters import known_members, last_reached
-from raftctl.errors import IS_IT_THERE, CtlError, ExitCode, usage
+from raftctl.errors import CREDENTIALS_HINT, IS_IT_THERE, CtlError, ExitCode, usage
 from raftctl.output.prompt import Tier
-from raftctl.session import CREDENTIALS_HINT, Session
+from raftctl.session import Session
 from raftctl.text import for_shell, listed, node_list, printable
 
 _PART_BYTES: Final = 700 * 1024

@@ -26,6 +26,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+lazy import grpc
+
 from raft_engine.common.certificates import Certificate
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.etcd.key_types import failed_handshake, unsupported_key
@@ -533,6 +535,5 @@ def _unfinished_login(url: str, cause: CtlError) -> CtlError:
 def _grpc() -> Any:
     """Import and return the module `grpc`."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # grpcio's log lines must not appear in our output
-    import grpc  # noqa: PLC0415 (slow to load, and only etcd needs it)
 
     return grpc

@@ -23,6 +23,7 @@ from raftctl.config.node_drivers import with_members
 from raftctl.config.settings import Settings
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
+lazy from raftctl.config.editing import change_context
 
 
 def connect(
@@ -73,7 +74,5 @@ def _save_numbers(context: str, new: Mapping[str, int]) -> None:
 
     If the file cannot be written, the next command computes the same numbers, unless the members change.
     """
-    from raftctl.config.editing import change_context  # noqa: PLC0415 (loads tomlkit)
-
     with contextlib.suppress(CtlError):
         change_context(context, lambda entry: with_members(entry, new))

@@ -55,6 +55,10 @@ from raftctl.session import Session
 from raftctl.text import counted, printable
 from raftctl.views import cluster
 from raftctl.views.etcd_vitals import vitals_view
+lazy from raftctl.actions.reports.leftovers import find_leftovers
+lazy from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
+lazy from raftctl.credentials.folder_context import folders_of
+lazy from raftctl.runbook.resume_advice import has_mixed_data, how_to_end
 
 _POLL_AGAIN_S = 0.25
 """The two polls are this time apart, so that repeated elections become visible."""
@@ -237,8 +241,6 @@ def _remembered_ids(session: Session) -> tuple[str, str]:
 def _leftovers(session: Session, observed: Observation) -> Leftovers:
     """Return what removed nodes have left behind, in a cluster that `cluster apply` has deployed."""
     if observed.knows_members and observed.are_services:
-        from raftctl.actions.reports.leftovers import find_leftovers  # noqa: PLC0415 (loads tomlkit)
-
         try:
             return find_leftovers(session, observed)
         except CtlError as error:
@@ -250,8 +252,6 @@ def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[s
     """Return, for each node's certificate in the CA's directory, the start of its validity and its key
     file.
     """
-    from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in  # noqa: PLC0415 (loads tomlkit)
-
     folder = CertificateFolder(path)
     found = {}
     for node in observed.membership.nodes:
@@ -304,7 +304,6 @@ def _own_folder(session: Session) -> Path | None:
     is_in_certificate_folder = authority.parent == folder_of(authority)
     if is_in_certificate_folder:
         return authority.parent
-    from raftctl.credentials.folder_context import folders_of  # noqa: PLC0415 (loads tomlkit)
 
     return next((folder.path for folder in folders_of(session.settings)), None)
 
@@ -401,7 +400,6 @@ def _unfinished(session: Session, observed: Observation) -> tuple[dict[str, Advi
     """
     if not (runs := open_runs(session, observed)):
         return {}, None
-    from raftctl.runbook.resume_advice import has_mixed_data, how_to_end  # noqa: PLC0415 (it loads the runbooks)
 
     advice = {run.run_id: how_to_end(session, observed, run) for run in runs}
     half_restored = runs[0].run_id if has_mixed_data(runs[0]) else None

@@ -29,6 +29,7 @@ from raftctl.output.tables import Tone
 from raftctl.runbook.past_runs import why_too_soon
 from raftctl.session import Session
 from raftctl.text import printable
+lazy from raftctl.runbook.etcd import driver, machine
 
 _SETTLE_S: Final = 10.0
 """How long to wait after a fix or a restart, until the leader reaches the node again and the node's alarms end."""
@@ -253,7 +254,6 @@ def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
     """Return whether a person would have to act during the rebuild of a node."""
     if not observed.is_etcd:
         return session.settings.node(node).driver == "manual" and not has_lost_vote(observed, node)
-    from raftctl.runbook.etcd import driver, machine  # noqa: PLC0415 (it loads the runbooks)
 
     try:
         driver_name = driver.member_driver(session, node, None, wipes=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import sys
 import time
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import msgspec
 
@@ -19,17 +19,15 @@ from raftctl.commands.observe.all_contexts import show_all
 from raftctl.commands.options import AllContextsOption, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.settings import OutputFormat
-from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.errors import CREDENTIALS_HINT, CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Table
 from raftctl.runbook.journal import name_unfinished_run
 from raftctl.runbook.lock import current_run
 from raftctl.runbook.past_runs import latest_resumable_run_id, open_runs
-from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
+from raftctl.session import Session, no_answer_error
 from raftctl.views import cluster
-
-if TYPE_CHECKING:
-    from raft_engine.common.run_record import RunSummary
+lazy from raft_engine.common.run_record import RunSummary
 
 _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
 """Moves the cursor to the top left, and clears the screen and the scrollback."""

@@ -32,6 +32,7 @@ from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output import second_try
 from raftctl.session import Session
+lazy from raftctl.runbook.lock import current_run
 
 
 def elect(
@@ -283,8 +284,6 @@ def _plan_by_priorities(session: Session, observed: Observation) -> Action:
 
 def _find_preferred(session: Session, observed: Observation) -> tuple[Observation, Preference | None]:
     """Return the voter that outranks the leader, and the poll with the links, which are probed only if they decide."""
-    from raftctl.runbook.lock import current_run  # noqa: PLC0415 (it loads the runbooks)
-
     if not observed.has_priorities:
         return observed, None
     run = current_run(session, observed)

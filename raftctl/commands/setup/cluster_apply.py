@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 from raft_engine.common.installer.clients import ID
 from raftctl.advice import HOST, NAME, Advice, Command
@@ -23,9 +23,7 @@ from raftctl.runbook.apply.runbook import Apply
 from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    from raftctl.credentials.certificate_folder import CertificateFolder
+lazy from raftctl.credentials.certificate_folder import CertificateFolder
 
 _RETURN_TIMEOUT_S: Final = 120.0
 

@@ -115,6 +115,12 @@ def authority(tmp_path):
     return Authority(tmp_path)
 
 
+def trusting(authority):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(authority.file)
+    return context
+
+
 def tls_of(authority, clients=ssl.CERT_OPTIONAL):
     return server_context(read_credentials(*authority.node(1), authority.file), clients=clients)
 
@@ -310,7 +316,7 @@ async def test_plain_text_in_answer_to_a_write_over_tls_leaves_it_in_doubt(kind,
     server.answer = break_tls
     url = await server.start(tls_of(authority))
     with pytest.raises(NoReplyError) as raised:
-        await send(kind(url), url, tls=ssl.create_default_context(cafile=authority.file))
+        await send(kind(url), url, tls=trusting(authority))
     assert explained(raised.value, url, NO_TLS_FILES) is None, "each explanation denies that the request was read"
 
 
@@ -454,7 +460,7 @@ async def test_the_clusters_ca_does_not_vouch_for_a_proxy(kind, server, authorit
     monkeypatch.setenv("https_proxy", proxy)
     monkeypatch.setenv("no_proxy", "")
     with pytest.raises(NotSentError, match="CERTIFICATE_VERIFY_FAILED"):
-        await send(kind(proxy), proxy, tls=ssl.create_default_context(cafile=authority.file))
+        await send(kind(proxy), proxy, tls=trusting(authority))
 
 
 async def test_a_context_gives_its_token_and_cluster(kind, server, raftctl):
