@@ -22,7 +22,7 @@ ONLY_IF_OURS = [ ! -e $(VENV) ] || [ -f $(OURS) ] || [ -z "$$(ls -A $(VENV))" ] 
 PROGRAMS := $(VENV)/programs-installed
 TOOLS := $(VENV)/tools-installed
 SITE_TOOLS := $(VENV)/site-tools-installed
-PYTHONS := $(or $(PYTHON),python3 python3.15 python3.14 python3.13 python3.12 python3.11)
+PYTHONS := $(or $(PYTHON),python3 python3.15)
 INSTALL = $(BIN)/python -m pip install --quiet --no-input --disable-pip-version-check
 HOURS ?= 1
 MINUTES ?= 5
@@ -63,12 +63,12 @@ COMPILED_PACKAGES := $(addprefix tests/,api core kv lifecycle management runtime
 $(MADE):
 	@$(ONLY_IF_OURS)
 	@for python in $(PYTHONS); do \
-		"$$python" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || continue; \
+		"$$python" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null || continue; \
 		mkdir -p $(VENV) && touch $(OURS) && find $(VENV) -mindepth 1 ! -path $(OURS) -delete || exit; \
 		exec "$$python" -m venv $(VENV); \
 	done; \
-	echo "error: no Python 3.11 or later with the module venv among: $(PYTHONS)" >&2; \
-	echo "hint: install one (apt-get install python3 python3-venv), or name it: make PYTHON=/path/to/python3" >&2; exit 1
+	echo "error: no Python 3.15 or later with the module venv among: $(PYTHONS)" >&2; \
+	echo "hint: install one (uv python install 3.15), or name it: make PYTHON=/path/to/python3" >&2; exit 1
 	@touch $@
 
 $(PROGRAMS): $(MADE) pyproject.toml
@@ -152,8 +152,8 @@ test-newest: $(TOOLS) ## The same slice with the newest release of each dependen
 	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(BIN)/python newest
 	@rm -rf $(SANDBOX)
 
-test-python: $(TOOLS) ## The same slice with the pinned versions on another interpreter: OTHER=python3.14
-	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(or $(OTHER),$(error name the interpreter: OTHER=python3.14)) pinned
+test-python: $(TOOLS) ## The same slice with the pinned versions on another interpreter: OTHER=python3.16
+	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(or $(OTHER),$(error name the interpreter: OTHER=python3.16)) pinned
 	@rm -rf $(SANDBOX)
 
 quick: $(TOOLS) ## The quick tests, without real nodes
@@ -164,7 +164,7 @@ acceptance: $(TOOLS) $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off
 	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) $(PYTEST) -p no:cacheprovider -n 4 --dist loadfile --no-loadscope-reorder -m "$(MARKS)" tests/acceptance
 	@rm -rf $(SANDBOX)
 
-rehearsal: $(TOOLS) ## A production cluster on hosts with real systemd and sshd, operated under load; needs root; EVENTS="…" for some; PACKAGE=WHEEL
+rehearsal: $(TOOLS) ## A production cluster on hosts with real systemd and sshd, operated under load; needs root and micromamba; EVENTS="…" for some; PACKAGE=WHEEL
 	@$(BIN)/python -m tests.rehearsal $(if $(PACKAGE),--package "$(PACKAGE)") $(EVENTS)
 
 kubernetes: $(TOOLS) ## The guide for Kubernetes on real kubelets, beside a writer; needs root and micromamba; EVENTS="…" for some

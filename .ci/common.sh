@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# What .ci/run and .ci/full share. Both run without a terminal, on Debian 12, as root, and install every tool that they need.
+# What .ci/run and .ci/full share. Both run without a terminal, on Debian 12 with Python 3.15 and Node.js 26, as root,
+# and install every other tool that they need.
 # A check that cannot run fails there, where `make test` alone would skip it.
 set -euo pipefail
 export CI=true REQUIRE_TOOLS=1
@@ -32,8 +33,6 @@ missing_packages() {
     for row; do
         command -v "${row%% *}" >/dev/null || [ -e "${row%% *}" ] || printf '%s ' "${row#* }"
     done
-    python3 -c 'import ensurepip, os, sysconfig; os.stat(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null \
-        || printf 'python3 python3-venv python3-dev '
 }
 
 # from_debian ROW…: each row names a program or a file, and the package that has it.
@@ -54,7 +53,7 @@ from_debian() {
 
 install_tools() {
     from_debian "make make" "git git" "curl curl" "jq jq" "gcc gcc" \
-        "java default-jre-headless" "javac default-jdk-headless" "node nodejs" \
+        "java default-jre-headless" "javac default-jdk-headless" \
         "strace strace" "zsh zsh" "mount mount" "nginx nginx-light" "haproxy haproxy" \
         "etcd etcd-server" "etcdctl etcd-client" "mkfs.ext4 e2fsprogs" "mkfs.xfs xfsprogs" \
         "mkfs.btrfs btrfs-progs" "shellcheck shellcheck" "systemd-analyze systemd" "groff groff-base"

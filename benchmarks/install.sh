@@ -1,23 +1,15 @@
 #!/bin/sh
-# Makes .bench/venv, in which everything is measured: our packages, the peers from PyPI, what draws the plots. Its Python is the
-# distribution's if it is new enough, because that is the one most services run on and it is built with profile-guided
-# optimisation, which a Python that pyenv compiled is not; BENCH_PYTHON names another one. Installs etcd, ZooKeeper, strace, wrk and h2load from
+# Makes .bench/venv, in which everything is measured: our packages, the peers from PyPI, what draws the plots. Its Python is that of
+# .tools, unless BENCH_PYTHON names another one. Installs etcd, ZooKeeper, strace, wrk and h2load from
 # Debian where that is possible, and makes the compiled build where there is a C compiler. Nothing outside this directory is touched, except Debian packages (as root only).
 set -u
 cd "$(dirname "$0")/.." || exit 1
-
-makes_environments() {
-    "$1" -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
-}
 
 missing=""
 [ -e /usr/share/java/zookeeper.jar ] || missing="$missing zookeeper"
 for pair in strace:strace wrk:wrk h2load:nghttp2-client etcd:etcd-server etcdctl:etcd-client; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"
 done
-if [ -z "${BENCH_PYTHON:-}" ] && ! makes_environments /usr/bin/python3; then
-    missing="$missing python3-venv"
-fi
 if [ -n "$missing" ]; then
     if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
         echo "installing$missing …"
@@ -28,15 +20,8 @@ if [ -n "$missing" ]; then
     fi
 fi
 
-python="${BENCH_PYTHON:-/usr/bin/python3}"
-if ! makes_environments "$python"; then
-    if [ -n "${BENCH_PYTHON:-}" ]; then
-        echo "error: BENCH_PYTHON=$BENCH_PYTHON is no Python from 3.11 on that can make environments" >&2
-        exit 1
-    fi
-    python=.tools/bin/python
-fi
-home="$("$python" -c 'import sys; print(sys.base_prefix)')"
+python="${BENCH_PYTHON:-.tools/bin/python}"
+home="$("$python" -c 'import sys; print(sys.base_prefix)')" || exit
 [ "$(.bench/venv/bin/python -c 'import sys; print(sys.base_prefix)' 2>/dev/null)" = "$home" ] || rm -rf .bench/venv
 [ -x .bench/venv/bin/python ] || "$python" -m venv .bench/venv
 in_bench=.bench/venv/bin/python

@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 import time
 import tomllib
 from pathlib import Path
@@ -100,9 +101,9 @@ def _commit() -> str:
 
 
 def _python() -> str:
-    """Say which Python, and whose: builds of one version differ by a fifth in speed."""
-    whose = "the distribution's" if sys.base_prefix == "/usr" else "not the distribution's"
-    return f"Python {platform.python_version()} ({whose})"
+    """Name the version and the build of Python: builds of one version differ by a fifth in speed."""
+    is_optimised = "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
+    return f"Python {platform.python_version()} ({'with' if is_optimised else 'without'} profile-guided optimisation)"
 
 
 def _processor() -> str:

@@ -14,16 +14,19 @@ defaults:
     shell: bash   # sets pipefail, so that tee hides no failure
 
 jobs:
-  ci:   # Debian 12 has Python 3.11, the oldest supported version
+  ci:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: buildpack-deps:bookworm-scm   # Debian 12 with git, which the checkout needs for the history
+      image: python:3.15-bookworm          # Debian 12 with git, which the checkout needs for the history
       options: --privileged --init         # tests mount disks and inject failing system calls; init reaps stopped nodes
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0                   # the tests of upgrades run earlier releases
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: mkdir -p build && bash .ci/run 2>&1 | tee build/console.log
       - run: bash .ci/pack-logs
         if: failure() || cancelled()
@@ -37,23 +40,3 @@ jobs:
         with:
           name: durations
           path: build/junit
-
-  newest-python:
-    runs-on: ubuntu-latest
-    timeout-minutes: 60
-    container:
-      image: buildpack-deps:bookworm-scm
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
-      - run: mkdir -p build && bash .ci/full python 2>&1 | tee build/console.log
-      - run: bash .ci/pack-logs
-        if: failure() || cancelled()
-      - uses: actions/upload-artifact@v4
-        if: failure() || cancelled()
-        with:
-          name: logs-newest-python
-          path: build/logs.tar.gz

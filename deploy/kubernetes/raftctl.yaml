@@ -197,7 +197,7 @@ data:
             self.namespace = (ACCOUNT / "namespace").read_text().strip()
             host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
             trust = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
-            trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the CAs of older clusters lack extensions that Python 3.13 requires
+            trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the CAs of older clusters lack extensions that this flag requires
             url = httpx.URL(scheme="https", host=host, port=port)
             self._client = httpx.Client(base_url=url, verify=trust, timeout=30, trust_env=False)  # a platform may set a proxy
   
