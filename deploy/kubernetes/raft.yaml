@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (6eab42355cb5). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (69fb272c2b94). docs/kubernetes.md says how to use your copy.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: raft}

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (3ab98decf819). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (ae2224b4f715). docs/kubernetes.md says how to use your copy.
 # No pod runs with this account. An operator lends it to /scripts/tokens.py, which changes the tokens of the nodes.
 apiVersion: v1
 kind: ServiceAccount

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (625545a898b8). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (a6ab3fc6f70f). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim

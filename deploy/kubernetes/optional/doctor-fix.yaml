@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (3af14975a4f5). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (4ebaa525250c). docs/kubernetes.md says how to use your copy.
 # Lets the cluster heal itself: see docs/repairs.md. --confirm takes the name of the cluster.
 apiVersion: batch/v1
 kind: CronJob

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (68836e544a41). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (0e1069dc6eb9). docs/kubernetes.md says how to use your copy.
 # Only nodes reach the Raft port. A rule without `from` admits every source.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
