@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import socket
-import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +16,7 @@ import pytest
 
 from raftctl.keys import Keys
 from tests.acceptance.cluster import DEADLINE_S, ROOT
-from tests.certificates import Authority
+from tests.certificates import Authority, trusting
 from tests.thread_transport import TransportPerThread
 
 pytestmark = pytest.mark.full
@@ -39,7 +38,7 @@ def test_workers_count_under_locks_and_end_at_sigterm(make_cluster, tmp_path, se
     authority = Authority(tmp_path)
     cert, key = authority.node(1)
     cluster[1].extra = f'[tls]\ncert = "{cert}"\nkey = "{key}"\nca = "{authority.file}"\n'
-    cluster[1].speak(ssl.create_default_context(cafile=authority.file))
+    cluster[1].speak(trusting(authority.file))
     cluster.write_config(cluster[1])
     cluster.begin()
     cert, key = authority.client("web")

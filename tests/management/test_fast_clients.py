@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 import shutil
-import ssl
 import subprocess
 
 import httpx
@@ -16,7 +15,7 @@ from raft_engine.management.routes.kv_table import ITEM
 from raft_engine.transport.credentials import NodeTls, load_tls
 from raftctl.keys import AsyncKeys, Keys
 from tests.acceptance.haproxy import block, running_haproxy
-from tests.certificates import Authority
+from tests.certificates import Authority, trusting
 from tests.management.observed import rules
 from tests.management.tls_settings import settings_of
 from tests.nginx import nginx
@@ -45,7 +44,7 @@ def with_curl(url, ca):
 
 
 def with_httpx(url, ca):
-    tls = ssl.create_default_context(cafile=ca)
+    tls = trusting(ca)
     with httpx.Client(verify=tls, headers={"Authorization": "Bearer shop"}, trust_env=False, timeout=DEADLINE_S) as http:
         for method, query, headers in STEPS:
             http.request(method, f"{url}/v1/kv/{KEY}{query}", headers=headers, content=b"v" if method == "PUT" else None)

@@ -116,6 +116,7 @@ def test_an_interrupt_at_the_very_first_import_is_130_in_one_line():
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*use of forkpty:DeprecationWarning")  # the child only starts a shell
 @pytest.mark.parametrize("command", ["kv get a --request-timeout 60s", "status --watch --request-timeout 60s"])
 def test_ctrl_c_ends_the_loop_of_a_shell_not_only_one_round(command):
     with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -434,7 +434,9 @@ async def run(program: str, url: str, first: str = "") -> str:
 
 async def test_a_forked_child_has_its_own_session_and_not_its_parents_lock(start):
     _, (url,) = await start()
-    assert "False 2\nTrue 3\nbusy\n" == await run(FORK, url)
+    assert "False 2\nTrue 3\nbusy\n" == await run(
+        FORK, url, "import warnings; warnings.filterwarnings('ignore', '.*use of fork')"
+    )
 
 
 @pytest.mark.full

@@ -70,7 +70,9 @@ def leftovers():
 
 
 def restart_engine(port):
-    client = build_opener(ProxyHandler({}), HTTPSHandler(context=ssl.create_default_context(cafile="certs/ca.crt")))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.load_verify_locations("certs/ca.crt")
+    client = build_opener(ProxyHandler({}), HTTPSHandler(context=tls))
     for action in ("stop-raft", "start-raft"):
         client.open(Request(f"https://127.0.0.1:{port}/v1/node/{action}", method="POST"), timeout=60).close()
 

@@ -36,7 +36,7 @@ from raftctl.keys import (
     TransportError,
 )
 from raftctl.keys.threads import run
-from tests.certificates import Authority
+from tests.certificates import Authority, trusting
 from tests.management.fakes import FakeNode
 from tests.polling import DEADLINE_S
 from tests.raftctl.fake_cluster import log_id
@@ -113,12 +113,6 @@ async def server():
 @pytest.fixture
 def authority(tmp_path):
     return Authority(tmp_path)
-
-
-def trusting(authority):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(authority.file)
-    return context
 
 
 def tls_of(authority, clients=ssl.CERT_OPTIONAL):
@@ -316,7 +310,7 @@ async def test_plain_text_in_answer_to_a_write_over_tls_leaves_it_in_doubt(kind,
     server.answer = break_tls
     url = await server.start(tls_of(authority))
     with pytest.raises(NoReplyError) as raised:
-        await send(kind(url), url, tls=trusting(authority))
+        await send(kind(url), url, tls=trusting(authority.file))
     assert explained(raised.value, url, NO_TLS_FILES) is None, "each explanation denies that the request was read"
 
 
@@ -460,7 +454,7 @@ async def test_the_clusters_ca_does_not_vouch_for_a_proxy(kind, server, authorit
     monkeypatch.setenv("https_proxy", proxy)
     monkeypatch.setenv("no_proxy", "")
     with pytest.raises(NotSentError, match="CERTIFICATE_VERIFY_FAILED"):
-        await send(kind(proxy), proxy, tls=trusting(authority))
+        await send(kind(proxy), proxy, tls=trusting(authority.file))
 
 
 async def test_a_context_gives_its_token_and_cluster(kind, server, raftctl):

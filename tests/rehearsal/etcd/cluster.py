@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import ssl
 import threading
 from typing import Any, Final
 
 import httpx
 
+from tests.certificates import trusting
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.etcd.store import EtcdStore
 from tests.rehearsal.etcd.watcher import WATCHED, Watcher
@@ -30,7 +30,7 @@ class EtcdCluster(Cluster):
         """Whether the deployment has lengthened the election timeout."""
 
     def store(self) -> EtcdStore:
-        trust = ssl.create_default_context(cafile=self.operator.home / "ca.crt")
+        trust = trusting(self.operator.home / "ca.crt")
         trust.load_cert_chain(self.operator.home / "client.crt", self.operator.home / "client.key")
         return EtcdStore(httpx.Client(verify=trust, trust_env=False), self._addresses)
 
