@@ -98,9 +98,10 @@ class CtlError(Exception):
 
     def add_hint(self, *parts: Hint, first: bool = False) -> None:
         """Add steps to the hint: after the existing steps or, with `first`, before them. Existing steps are
-        never replaced.
+        never replaced or repeated.
         """
-        self._hint = Advice(Advice(*parts), self._hint) if first else Advice(self._hint, *parts)
+        added = Advice(*(step for step in Advice(*parts).steps if step not in self._hint.steps))
+        self._hint = Advice(added, self._hint) if first else Advice(self._hint, added)
 
     @property
     def meaning(self) -> Meaning:

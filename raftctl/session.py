@@ -561,7 +561,7 @@ class Session:
 
     def _add_hint_of_credentials(self, error: CtlError) -> None:
         """Say which credentials were used, or were not, in a command that has reached no node."""
-        if error.code == "unauthorized" and self.settings.engine is not Engine.ETCD and CREDENTIALS_HINT not in error.hint:
+        if error.code == "unauthorized" and self.settings.engine is not Engine.ETCD:
             error.add_hint(CREDENTIALS_HINT, first=True)  # the node's own hint is for clients such as curl
         if name := context_with_credentials(self.settings):
             error.add_hint(
