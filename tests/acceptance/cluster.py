@@ -716,6 +716,13 @@ class Load:
                     return
 
 
+def bootstrap_section(cluster: Cluster) -> str:
+    members = "\n".join(
+        f'{node.node_id} = {{ management = "{node.url}", raft = "{node.raft_address}" }}' for node in cluster
+    )
+    return f"\n[bootstrap.members]\n{members}\n"
+
+
 def read_all(node: Node, prefix: str, consistency: str = "linearizable") -> dict[str, str]:
     """Return every key with the prefix and its value in base64, as `node` lists them."""
     found: dict[str, str] = {}

@@ -8,17 +8,10 @@ import shutil
 
 import pytest
 
-from tests.acceptance.cluster import QUICK, Cluster
+from tests.acceptance.cluster import QUICK, Cluster, bootstrap_section
 from tests.acceptance.conftest import ClusterMaker
 
 pytestmark = pytest.mark.full
-
-
-def bootstrap_section(cluster: Cluster) -> str:
-    members = "\n".join(
-        f'{node.node_id} = {{ management = "{node.url}", raft = "{node.raft_address}" }}' for node in cluster
-    )
-    return f"\n[bootstrap.members]\n{members}\n"
 
 
 def test_a_node_without_init_is_up_but_not_ready_and_says_why(make_cluster: ClusterMaker):

@@ -10,11 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.cluster import CALM, Cluster, Node
+from tests.acceptance.cluster import CALM, Cluster, Node, bootstrap_section
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.peer_links import linked_cluster
 from tests.acceptance.rejoining import SURE, journal_says
-from tests.acceptance.test_bootstrap import bootstrap_section
 from tests.acceptance.tls_files import Files
 from tests.browser import Browser, chromium
 from tests.nginx import nginx

@@ -108,7 +108,8 @@ def _find(module: str, name: str, shown: frozenset[str]) -> Item | None:
 
 def exported(module: str) -> list[str]:
     declared = _definitions(_source(module)).get("__all__")
-    return ast.literal_eval(declared.node.value) if declared else list(_imports(module))
+    names = ast.literal_eval(declared.node.value) if declared else _imports(module)
+    return [name for name in names if name != "__version__"]
 
 
 def interface() -> Iterator[Item]:

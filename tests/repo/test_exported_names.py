@@ -50,12 +50,12 @@ def test_released_import_path(path):
     assert [name for name in RELEASED[path].split() if not hasattr(module, name)] == []
 
 
-def test_star_import_matches_the_stub():
-    stub = ast.parse(Path(raft_engine.__file__).with_suffix(".pyi").read_text("utf-8"))
-    declared = {alias.name for node in stub.body if isinstance(node, ast.ImportFrom) for alias in node.names}
+def test_star_import_gives_every_lazy_import():
+    source = ast.parse(Path(raft_engine.__file__).read_text("utf-8"))
+    declared = {alias.name for node in source.body if isinstance(node, ast.ImportFrom) for alias in node.names}
     imported = {}
     exec("from raft_engine import *", imported)
-    assert set(imported) == declared | {"__version__", "__builtins__"}
+    assert set(imported) == declared | {"__builtins__"}
 
 
 def test_import_loads_no_submodule():
