@@ -211,7 +211,7 @@ def _tls_in(access_file: Path) -> LoadedTls:
 
 @contextlib.contextmanager
 def _as_file(text: str) -> Iterator[Path | None]:
-    """Yield a file with this text, because `ssl` loads keys only from files. On Linux, the file is on no disk."""
+    """Yield a file with this text, because `ssl` loads keys only from files. With `memfd_create`, it is on no disk."""
     if not text:
         yield None
         return

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import select
 import shlex
 import signal
 import socket
@@ -20,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+lazy import psutil
 
 from raft_engine.common.net.lookups import addresses_of
 from raftctl.advice import Advice
@@ -29,6 +29,7 @@ from raftctl.config.etcd_config_file import EtcdConfigFile
 from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
 from raftctl.config.reading import read_bytes
+from raftctl.deadline import poll
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.local_cluster import pids_listening_at
 from raftctl.runbook.drivers.command import last_lines
@@ -278,20 +279,16 @@ class LocalMember:
         pid = _pid_at(self._client_url)
         if pid is None:
             return
-        try:
-            handle = os.pidfd_open(pid)
-        except ProcessLookupError:
-            return
-        try:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process = psutil.Process(pid)  # it notices a reused pid; some builds of Python lack `os.pidfd_open`
             for how in (signal.SIGTERM, signal.SIGKILL):
-                with contextlib.suppress(ProcessLookupError):
-                    signal.pidfd_send_signal(handle, how)
-                readable, _, _ = select.select([handle], [], [], _STOP_S)
-                if readable:  # a pidfd becomes readable when its process exits
-                    return
-        finally:
-            os.close(handle)
-        raise CtlError("not_observed", f"process {pid} cannot be stopped")
+                process.send_signal(how)
+                again = poll(_STOP_S, 0.02)
+                while again():
+                    # A zombie may never be reaped. It has closed its files once its other threads have ended.
+                    if not process.is_running() or (process.status() == psutil.STATUS_ZOMBIE and process.num_threads() == 1):
+                        return
+            raise CtlError("not_observed", f"process {pid} cannot be stopped")
 
     def wipe(self) -> str:
         """Rename the data of a stopped member, and return what was done.

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
+import signal
 import socket
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -12,6 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftctl.errors import CtlError
+from raftctl.runbook.etcd import local_driver
 from raftctl.runbook.etcd.local_driver import MemberProcess, joining, process_of
 from tests.properties import examples
 
@@ -107,3 +112,16 @@ def test_a_member_is_not_restarted_without_its_data(running, other):
     with pytest.raises(CtlError, match="it would lose its data") as refused:
         process_of("m1", running, f"etcd --name m1 {other}")
     assert refused.value.code == "refused"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("handler", "ended_by"), [("SIG_DFL", signal.SIGTERM), ("SIG_IGN", signal.SIGKILL)])
+def test_a_member_that_is_never_reaped_is_stopped_without_a_pidfd(monkeypatch, handler, ended_by):
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    monkeypatch.setattr(local_driver, "_STOP_S", 1 if ended_by == signal.SIGKILL else 60)
+    program = f"import signal as s; s.signal(s.SIGTERM, s.{handler}); print(flush=True); s.pause()"
+    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as member:
+        member.stdout.readline()
+        monkeypatch.setattr(local_driver, "_pid_at", lambda _url: member.pid)
+        local_driver.LocalMember(None, "").stop()
+        assert member.poll() == -ended_by
