@@ -11,6 +11,7 @@ import asyncio
 import functools
 import inspect
 import math
+from annotationlib import Format
 from collections.abc import Callable, Coroutine, Hashable
 from concurrent.futures import Future
 from typing import Any, Final, Self, cast, overload
@@ -104,7 +105,7 @@ def _request_of_shared_item(
     app: Any, query: Query[..., Any], read: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Request:
     """Return the request for the reading method `read` of a shared item, which sends `query`."""
-    arguments = inspect.signature(read).bind(*args, **kwargs).arguments
+    arguments = inspect.signature(read, annotation_format=Format.FORWARDREF).bind(*args, **kwargs).arguments
     default = arguments.pop("default", None)  # `SharedDict.get` applies its default in the caller, not in the query
     request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments}, WATCHED)
     if query is Shared._dict_get:  # it returns a sequence with the value, or an empty one

@@ -17,6 +17,7 @@ import asyncio
 import inspect
 import logging
 from abc import abstractmethod
+from annotationlib import Format
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock, get_ident
@@ -422,7 +423,7 @@ class MachineMaker:
     def _prepare_arguments(self) -> tuple[Path, ...]:
         """Return the arguments for the class or function. If it takes a directory, create that directory."""
         try:
-            parameters = inspect.signature(self._source).parameters.values()
+            parameters = inspect.signature(self._source, annotation_format=Format.FORWARDREF).parameters.values()
         except ValueError:  # a class of an extension module has no signature
             return ()
         if not any(_is_required_positional(parameter) for parameter in parameters):

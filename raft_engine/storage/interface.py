@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
+from annotationlib import Format
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import ClassVar, Protocol, runtime_checkable
@@ -146,7 +147,7 @@ def takes_data(check: object) -> bool:
     if not callable(check) or inspect.iscoroutinefunction(check):
         return False
     try:
-        signature = inspect.signature(check)
+        signature = inspect.signature(check, annotation_format=Format.FORWARDREF)
         name = next(iter(signature.bind(b"").arguments))
     except ValueError:  # it has no signature to inspect (like the class `int`), so assume that it is the check
         return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import random
+from annotationlib import Format
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, date, datetime, time, timedelta, timezone
@@ -119,7 +120,7 @@ def _instance(cls: Any, chance: random.Random, draw_field: Callable[[str, Any], 
 def _constructor_arguments(cls: Any, chance: random.Random, draw_field: Callable[[str, Any], Any]) -> dict[str, Any]:
     """Draw the keyword arguments for a call of `cls`. An argument with a default is passed half the time."""
     try:
-        parameters = signature(cls).parameters.values()
+        parameters = signature(cls, annotation_format=Format.FORWARDREF).parameters.values()
     except ValueError:
         raise CannotDraw from None
     hints = hints_of(cls.__init__) | hints_of(cls)

@@ -9,6 +9,7 @@ import copy
 import functools
 import inspect
 import warnings
+from annotationlib import Format
 from collections.abc import Collection
 from types import FunctionType, MemberDescriptorType, UnionType
 from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints, is_typeddict
@@ -37,7 +38,7 @@ def check_definition(cls: type, base: type) -> None:
     Raises:
         TypeError: The class uses a name that `base` reserves.
     """
-    annotations = inspect.get_annotations(cls)
+    annotations = inspect.get_annotations(cls, format=Format.FORWARDREF)
     methods = {name for name, member in vars(cls).items() if isinstance(member, Method)}
     _check_reserved_names(cls, base, (*annotations, *methods))
     _check_engines_numbers(cls, annotations, methods)
@@ -90,9 +91,9 @@ def taken_from_recipes(cls: type) -> set[str]:
     of_application: set[str] = set()
     for base in cls.__mro__:
         if _is_recipe(base):
-            of_recipes.update(inspect.get_annotations(base))
+            of_recipes.update(inspect.get_annotations(base, format=Format.FORWARDREF))
         else:
-            of_application.update(inspect.get_annotations(base), vars(base))
+            of_application.update(inspect.get_annotations(base, format=Format.FORWARDREF), vars(base))
     return {name for name in of_recipes & of_application if name not in ENGINES_NUMBERS and "raft_" not in name}
 
 

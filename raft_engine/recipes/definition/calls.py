@@ -12,6 +12,7 @@ import dis
 import functools
 import inspect
 import sys
+from annotationlib import Format
 from collections import deque
 from collections.abc import Callable, Coroutine
 from threading import get_ident
@@ -173,7 +174,7 @@ class Method[**P, R]:
         self._is_named = False
         self.is_built_in = method.__module__.startswith("raft_engine.")
 
-        self.signature = inspect.signature(method)
+        self.signature = inspect.signature(method, annotation_format=Format.FORWARDREF)
         parameters = [*self.signature.parameters.values()][1:]  # without `self`
         self.parameters = frozenset(parameter.name for parameter in parameters)
 

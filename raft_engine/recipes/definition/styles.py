@@ -9,6 +9,7 @@ second case also holds inside a command, where other commands are ordinary calls
 from __future__ import annotations
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Protocol, Self, cast, overload
 
@@ -30,7 +31,7 @@ class Awaited:
         cls = type(self)
         # Python adds the names that begin with `__` to every class, and `Replicated` adds those with `_raft_`.
         own_names = [name for name in vars(cls) if not name.startswith(("__", "_raft_"))]
-        has_own_members = inspect.get_annotations(cls) or own_names
+        has_own_members = inspect.get_annotations(cls, format=Format.FORWARDREF) or own_names
         adds_only_awaited = cls.__bases__[1:] == (Awaited,) and not has_own_members
         if adds_only_awaited and cls.__bases__[0].__name__ != "Replicated":
             cls = cls.__bases__[0]

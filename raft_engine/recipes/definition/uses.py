@@ -18,6 +18,7 @@ import dis
 import functools
 import inspect
 import textwrap
+from annotationlib import Format
 from collections.abc import Iterator, Mapping
 from types import CodeType, FunctionType
 from typing import Any, Final, Generic, NamedTuple
@@ -163,7 +164,7 @@ def _called_function(call: ast.Call, module: object) -> FunctionType | None:
 
 def _parameters_given(variable: str, call: ast.Call, callee: FunctionType) -> list[str]:
     """Return the parameters of `callee` to which a call passes this variable."""
-    parameters = inspect.signature(callee).parameters
+    parameters = inspect.signature(callee, annotation_format=Format.FORWARDREF).parameters
     by_position = zip(parameters, call.args, strict=False)
     by_name = ((keyword.arg, keyword.value) for keyword in call.keywords)
     return [str(name) for name, value in (*by_position, *by_name) if name in parameters and ast.unparse(value) == variable]

@@ -1,0 +1,49 @@
+"""A class may write its annotations as Python 3.15 allows: raft_engine/recipes/definition/attributes.py."""
+
+import pytest
+
+from raft_engine.storage.interface import takes_data
+from raft_engine.testing.replicated import check_replicated, in_memory
+from tests.recipes.applications import imported
+
+SHOP = """
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from raft_engine import Replicated, command
+
+if TYPE_CHECKING:
+    from collections.abc import Buffer
+
+class Shop(Replicated):
+    orders: list[Order]
+
+    @command
+    def add(self, order: Order) -> Order:
+        keep(self, order)
+        return order
+
+    def check(self, data: Buffer) -> None: ...
+
+def keep(shop: Shop, order: Order, note: Buffer = b"") -> None:
+    shop.orders.append(order)
+
+@dataclass
+class Order:
+    cost: int
+"""
+
+
+def test_an_annotation_may_name_what_is_not_defined_yet():
+    with imported({"shop.py": SHOP}) as (shop, _):
+        assert in_memory(shop).add({"cost": 7}).cost == 7
+        assert takes_data(shop().check)
+        check_replicated(shop)
+
+
+def test_a_helper_with_such_an_annotation_is_searched():
+    with (
+        imported({"shop.py": SHOP.replace("shop.orders.append(order)", "shop.last = order")}) as (shop, _),
+        pytest.raises(TypeError, match="last is not declared"),
+    ):
+        in_memory(shop)
