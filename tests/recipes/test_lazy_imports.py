@@ -59,3 +59,23 @@ def test_a_clock_is_found():
         pytest.raises(TypeError, match="time"),
     ):
         in_memory(shop)
+
+
+STORE = {
+    "store/__init__.py": "",
+    "store/models.py": "import dataclasses\n@dataclasses.dataclass\nclass Order:\n    cost: int",
+    "helper.py": "lazy from store.models import Order\ndef make(cost):\n    return Order(cost)",
+}
+
+
+@pytest.mark.parametrize(
+    ("line", "make"), [("lazy import store.models", "store.models.Order"), ("import helper", "helper.make")]
+)
+def test_a_snapshot_is_read_if_the_class_comes_from_a_submodule_or_a_helper(line, make):
+    files = STORE | {"shop.py": SHOP.replace("lazy from models import Order, SoldOut", line).replace("Order(", f"{make}(")}
+    with imported(files) as (shop, _):
+        cluster = MemoryCluster({1: shop})
+        cluster.client(shop).add(7)
+        snapshot = cluster.snapshot(1)
+    with imported(files) as (shop, _):
+        assert [order.cost for order in MemoryCluster({1: shop}).restarted(shop, snapshot).orders] == [7]

@@ -61,7 +61,9 @@ def _examined(cls: Any) -> tuple[dict[str, str], list[str]]:
             fingerprints = {name: _fingerprint(Reach(application, name, is_strict=False), digest) for name in commands}
             running = {name: Reach(application, name, is_strict=True) for name in commands}
         # If a command were the first to import a module, a deploy might have replaced the file by then.
+        # And a node could not read the objects of that module's classes from a snapshot.
         sources = {piece.source for reach in running.values() for piece in reach.pieces}
+        sources.update(*(reach.named_sources for reach in running.values()))
         for module in sorted(name for source, name in application.modules.read_later.items() if source in sources):
             with contextlib.suppress(Exception):  # the command will raise that error
                 importlib.import_module(module)

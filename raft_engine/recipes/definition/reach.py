@@ -21,6 +21,7 @@ from raft_engine.recipes.definition.sources import (
     LIBRARIES,
     Modules,
     Node,
+    Source,
     ancestors,
     distribution_of,
     loaded_sources,
@@ -141,6 +142,7 @@ class Reach:
             to. A name that leads out of the application has a text in their place.
         outside: The uses of such names, as the node and the dotted name.
         pieces: All pieces that the links lead to.
+        named_sources: The modules that define what the pieces name, also if that is a class without any piece.
         lacks_source: Whether the command, or a member of the class that it names, has no source.
     """
 
@@ -149,6 +151,7 @@ class Reach:
         self.links: set[tuple[Node, str, tuple[Node, ...]]] = set()
         self.outside: set[tuple[Node, str]] = set()
         self.pieces: set[Node] = set()
+        self.named_sources: set[Source] = set()
         self.lacks_source = self._passes_self = False
         self._classes: set[Node] = set()  # of the objects that the command may meet
         self._attributes: set[str] = set()  # of any object
@@ -171,6 +174,7 @@ class Reach:
         """Cover the statements that define or change something, with the conditions under which they run."""
         pieces: list[Node] = []
         for binding in bindings:
+            self.named_sources.add(binding.source)
             if type(binding) is ast.ClassDef:
                 self._meet((self._application.lineage if self._is_strict else self._application.family)(binding))
             if not (self._is_strict and (type(binding) is ast.ClassDef or getattr(binding, "is_doubtful", False))):
