@@ -79,3 +79,21 @@ def test_a_snapshot_is_read_if_the_class_comes_from_a_submodule_or_a_helper(line
         snapshot = cluster.snapshot(1)
     with imported(files) as (shop, _):
         assert [order.cost for order in MemoryCluster({1: shop}).restarted(shop, snapshot).orders] == [7]
+
+
+@pytest.mark.parametrize(
+    ("line", "keep"),
+    [
+        ("lazy from store.helper import keep", "keep"),
+        ("lazy from store import helper", "helper.keep"),
+        ("lazy import store.helper", "store.helper.keep"),
+    ],
+)
+def test_a_helper_is_searched_before_any_command_has_used_it(line, keep):
+    files = {
+        "store/__init__.py": "",
+        "store/helper.py": "def keep(shop, cost):\n    shop.last = cost",
+        "shop.py": line + SHOP.replace("self.orders.append(Order(cost))", f"{keep}(self, cost)"),
+    }
+    with imported(files) as (shop, _), pytest.raises(TypeError, match="last is not declared"):
+        in_memory(shop)

@@ -25,6 +25,7 @@ from typing import Any, Final, Generic, NamedTuple
 
 from raft_engine.recipes.definition.calls import Command, Method
 from raft_engine.recipes.values.kinds import SCALARS
+from raft_engine.recipes.values.names import resolved
 
 _ATTRIBUTE_STORES: Final = ("STORE_ATTR", "DELETE_ATTR")
 _TESTS: Final = ("POP_JUMP", "TO_BOOL", "UNARY_NOT")
@@ -158,7 +159,7 @@ def _called_function(call: ast.Call, module: object) -> FunctionType | None:
     """Return the function that a call such as `helpers.count(…)` names in a module, or None."""
     callee = module
     for part in ast.unparse(call.func).split("."):
-        callee = inspect.getattr_static(callee, part, None)
+        callee = resolved(inspect.getattr_static(callee, part, None))
     return callee if type(callee) is FunctionType else None
 
 
