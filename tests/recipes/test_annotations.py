@@ -47,3 +47,36 @@ def test_a_helper_with_such_an_annotation_is_searched():
         pytest.raises(TypeError, match="last is not declared"),
     ):
         in_memory(shop)
+
+
+ALIASES = """
+from typing import Annotated
+
+from raft_engine import Replicated, command
+
+type Cents = Annotated[int, "money"]
+type Tags = set[str]
+type Some[T] = set[T]
+
+class Shop(Replicated):
+    total: Cents
+    tags: ANNOTATION
+
+    @command
+    def add(self, cost: Cents) -> Cents:
+        self.total += cost
+        return self.total
+
+    @command
+    def tag(self, letters: str) -> str:
+        self.tags = set(letters)
+        return "".join(self.tags)
+"""
+
+
+@pytest.mark.parametrize("annotation", ["Tags", "Some[str]", "Tags | None"])
+def test_an_alias_gives_the_initial_value_and_sorts_a_set(annotation):
+    with imported({"shop.py": ALIASES.replace("ANNOTATION", annotation)}) as (shop, _):
+        machine = in_memory(shop)
+        assert machine.tag("abcdefghijklmnop") == "abcdefghijklmnop"
+        assert machine.add(7) == 7

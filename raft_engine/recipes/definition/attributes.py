@@ -15,7 +15,7 @@ from types import FunctionType, MemberDescriptorType, UnionType
 from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints, is_typeddict
 
 from raft_engine.recipes.definition.calls import Method
-from raft_engine.recipes.values.annotations import classes_in
+from raft_engine.recipes.values.annotations import classes_in, unaliased
 from raft_engine.recipes.values.kinds import KINDS, PATTERN, SCALARS, URL, kind_of
 from raft_engine.storage.interface import takes_data
 
@@ -187,6 +187,7 @@ def first_value(cls: type, name: str, annotation: Any) -> Any:
             return copy.deepcopy(getattr(cls, name))
         except TypeError as error:
             raise TypeError(f"{cls.__name__}.{name} cannot be copied: {error}; {LOCAL_HINT}") from None
+    annotation = unaliased(annotation)
     if annotation is object:
         return None
     try:

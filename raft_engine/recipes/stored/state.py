@@ -50,6 +50,7 @@ from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.definition.undeclared import Undeclared
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored.leases import Leases
+from raft_engine.recipes.values.annotations import unaliased
 from raft_engine.recipes.values.exact import Shape
 from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.names import Names
@@ -243,5 +244,7 @@ class State:
 
 def _is_sorted(name: str, annotation: Any) -> bool:
     """Return whether an attribute is kept as a sorted set. A private set never was, and old entries must keep their effect."""
-    options = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
-    return not attributes.is_private(name) and any((get_origin(option) or option) is set for option in options)
+    annotation = unaliased(annotation)
+    if get_origin(annotation) in (Union, UnionType):
+        return any(_is_sorted(name, option) for option in get_args(annotation))
+    return not attributes.is_private(name) and (get_origin(annotation) or annotation) is set

@@ -13,6 +13,7 @@ from typing import (
     NewType,
     NotRequired,
     Required,
+    TypeAliasType,
     get_args,
     get_origin,
     get_type_hints,
@@ -48,6 +49,15 @@ def bare(annotation: Any) -> Any:
             annotation = annotation.__value__
         else:
             return NoneType if annotation is None else annotation
+
+
+def unaliased(annotation: Any) -> Any:
+    """Return the value of a `type` statement, or any other annotation as it is. Type parameters are not filled in."""
+    while isinstance(alias := get_origin(annotation) or annotation, TypeAliasType):
+        annotation = alias.__value__
+        if get_origin(annotation) is Annotated:
+            annotation = get_args(annotation)[0]
+    return annotation
 
 
 def classes_in(annotation: Any, depth: int = ANNOTATION_DEPTH) -> Iterator[type]:
