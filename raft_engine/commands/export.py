@@ -28,6 +28,7 @@ import msgspec
 
 from raft_engine.build import __version__
 from raft_engine.commands.entries import entry_head
+from raft_engine.common.system.paths import exists
 from raft_engine.errors import StorageError, StorageFailed
 from raft_engine.kv.disk.disk_store import newest_file
 from raft_engine.kv.disk.inspection import opened_view
@@ -131,7 +132,7 @@ def _database(path: Path, point: SnapshotMeta) -> Iterator[Line]:
     applied later entries too.
     """
     received = received_path(path / SNAPSHOT_DIRECTORY, point)
-    file = received if received.exists() else newest_file(path / STATE_MACHINE_DIRECTORY)
+    file = received if exists(received) else newest_file(path / STATE_MACHINE_DIRECTORY)
     if file is None:
         message = "the data is in the files of an application's state machine, which only that application can read"
         raise StorageError(message, path=str(path / STATE_MACHINE_DIRECTORY))

@@ -29,6 +29,7 @@ from raft_engine.commands.path_arguments import file_or_pipe
 from raft_engine.commands.text import entry_line, report_lines
 from raft_engine.commands.wipe import add_directory
 from raft_engine.common.settings.deployment import command_line, here
+from raft_engine.common.system.paths import exists, is_directory
 from raft_engine.common.texts.progress import ProgressBar
 from raft_engine.errors import Damaged, NoSuchDirectory, WouldLose
 from raft_engine.kv.disk.inspection import describe_state_machine
@@ -79,7 +80,7 @@ def check_data_directory(directory: Path, command: str) -> None:
         NoSuchDirectory: The path is not a data directory. The hint repeats `command` for a data
             directory nearby.
     """
-    if not directory.is_dir():
+    if not is_directory(directory):
         raise NoSuchDirectory("there is no such directory", path=str(directory))
     if not is_data_directory(directory):
         near = data_directories_near(directory)
@@ -186,7 +187,7 @@ def check_new_file(directory: Path, target: str | None) -> None:
     path = Path(target).resolve()
     if path.is_relative_to(directory.resolve()):
         raise WouldLose("the new file must be outside the data directory", path=target, hint="name another place")
-    if path.exists():
+    if exists(path):
         raise WouldLose("the file already exists", path=target, hint="move it away, or choose another name")
 
 

@@ -26,6 +26,7 @@ from raft_engine.commands.messages import say
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.common.recovery_plan import EntryId
+from raft_engine.common.system.paths import is_directory
 from raft_engine.errors import DirectoryLocked, ExpectationFailed, NoSuchDirectory, WouldLose
 from raft_engine.server.node_config import load_node_config
 from raft_engine.storage.directory.data_dir import DataDir
@@ -141,7 +142,7 @@ def target_of(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
     """
     config = None if options.config is None else load_node_config(options.config)
     path = options.directory if config is None else config.data_dir
-    if not path.is_dir():
+    if not is_directory(path):
         raise NoSuchDirectory("there is no such directory", path=str(path))
     if config is not None:
         return path, config.cluster, config.node_id

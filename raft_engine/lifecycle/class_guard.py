@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.settings.class_setting import CLASS_OPTION, CLASS_SETTING, RECORD_OF_CLASS, RECORD_OF_OPTION
+from raft_engine.common.system.paths import exists
 from raft_engine.errors import StorageError, WrongDirectory
 from raft_engine.lifecycle.kind_guard import check_kind
 from raft_engine.storage.directory.data_dir import CLASS_FILE, STATE_MACHINE_DIRECTORY
@@ -58,13 +59,13 @@ def record_class(path: Path, served: Served | None, given_by: str = CLASS_SETTIN
         if served and own_record and _lines_in(own_record)[:2] != [served.name, served.id]:
             Files().replace(own_record, f"{served.name}\n{served.id}\n".encode())
         for record in (path / name for name in _RECORDS.values()):
-            if record != own_record and record.exists():
+            if record != own_record and exists(record):
                 record.unlink()
 
 
 def has_entries(path: Path) -> bool:
     """Return whether a data directory has a log or a snapshot. The node may be running, and damage counts as data."""
-    if not (path / LOG_DIRECTORY / MARKS_NAME).exists():
+    if not exists(path / LOG_DIRECTORY / MARKS_NAME):
         return False
     try:
         return newest_snapshot(path) is not None or next(entries_in(path), None) is not None
@@ -78,7 +79,7 @@ def check_setting_stays(path: Path) -> None:
     Raises:
         WrongDirectory: The setting was removed from a node with data.
     """
-    if (path / RECORD_OF_CLASS).exists() and has_entries(path):
+    if exists(path / RECORD_OF_CLASS) and has_entries(path):
         check_kind(path, MachineKind.KEY_VALUE)
 
 

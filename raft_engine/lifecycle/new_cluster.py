@@ -26,6 +26,7 @@ import msgspec
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
 from raft_engine.common.settings.deployment import command_line
 from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
+from raft_engine.common.system.paths import exists
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
 from raft_engine.lifecycle.kind_guard import check_kind, write_kind_mark
 from raft_engine.lifecycle.replay import replay
@@ -243,7 +244,7 @@ def _last_entry(path: Path) -> LogId:
     cluster, and be later than the backup.
     """
     try:
-        return last_readable(path) if (path / LOG_DIRECTORY / MARKS_NAME).exists() else BEFORE_LOG
+        return last_readable(path) if exists(path / LOG_DIRECTORY / MARKS_NAME) else BEFORE_LOG
     except Damaged:
         return BEFORE_LOG
 

@@ -20,6 +20,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple, cast
 
+from raft_engine.common.system.paths import exists, is_directory
 from raft_engine.errors import Damaged, ExpectationFailed, NewerFormat
 from raft_engine.kv.disk.inspection import describe_state_machine, opened_view
 from raft_engine.kv.disk.salvage import Gaps, salvage
@@ -286,7 +287,7 @@ def _file_beginning(path: Path, report: Report, snapshots: list[SnapshotMeta], *
     """Return the beginning that consists of a received file or the state machine's files, if there is one."""
     newest = max(snapshots, key=lambda meta: meta.last_log_id, default=NO_SNAPSHOT)
     if newest.is_point:
-        if received_path(path / SNAPSHOT_DIRECTORY, newest).exists():
+        if exists(received_path(path / SNAPSHOT_DIRECTORY, newest)):
             return _Beginning(_Origin.RECEIVED, newest.last_log_id, newest)
         # An application's files cannot be inspected, so only the point says how far they reach.
         if not is_store and newest.snapshot_id in _intact_snapshot_ids(report):
@@ -326,10 +327,10 @@ def _raise_if_damaged(report: Report, hint: str) -> None:
 def _copy_tree(source: Path, target: Path) -> None:
     """Copy a directory if it exists. Unlike `shutil.copytree`, stop at the first `OSError` and raise it as it is."""
     target.mkdir(exist_ok=True)
-    if not source.is_dir():
+    if not is_directory(source):
         return
     for path in source.iterdir():
-        if path.is_dir():
+        if is_directory(path):
             _copy_tree(path, target / path.name)
         else:
             shutil.copyfile(path, target / path.name)

@@ -25,6 +25,7 @@ from time import monotonic
 from typing import Any, cast
 
 from raft_engine.api.exactly_once import ExactlyOnce, prefixed
+from raft_engine.common.system.paths import exists
 from raft_engine.common.system.threads import in_thread
 from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred
 from raft_engine.kv.digests import MARK_DATA
@@ -171,7 +172,7 @@ class ServiceMachine:
         with no_space_errors(may_pass=self._waits_for_space):
             applied = self.inner.applied()
         self.keys.last_applied = self.inner_applied = applied
-        if applied != BEFORE_LOG and self._keys_file.exists():
+        if applied != BEFORE_LOG and exists(self._keys_file):
             self.keys.load(self._keys_file.read_bytes(), applied)
         return applied
 

@@ -1,9 +1,11 @@
-"""Paths as users write them in files: with `~`, `$HOME` or a trailing space. Also tells pipes from files."""
+"""Paths as users write them in files: with `~`, `$HOME` or a trailing space. Also tells what is at a path."""
 
 from __future__ import annotations
 
+import errno
 import os
 import re
+import stat
 from pathlib import Path
 from typing import Final
 
@@ -47,3 +49,22 @@ def is_pipe(path: Path) -> bool:
         return str(path) == "-" or path.is_fifo() or path.is_socket() or path.is_char_device()
     except OSError:
         return False  # opening the path reports the reason
+
+
+def exists(path: Path) -> bool:
+    """Return whether a path exists. Unlike `Path.exists`, this raises OSError if the disk fails or access is denied."""
+    return _mode_of(path) is not None
+
+
+def is_directory(path: Path) -> bool:
+    """Return whether a path leads to a directory. Errors are raised as by `exists`."""
+    return stat.S_ISDIR(_mode_of(path) or 0)
+
+
+def _mode_of(path: Path) -> int | None:
+    try:
+        return path.stat().st_mode
+    except OSError as error:
+        if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            return None
+        raise

@@ -39,6 +39,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.system.durable import blocks_read
+from raft_engine.common.system.paths import is_directory
 from raft_engine.common.ttl_keys import RECORD_PREFIX
 from raft_engine.errors import Damaged, Panicked, RaftError, Stopped, StorageFailed
 from raft_engine.kv import scan_revisions
@@ -789,5 +790,5 @@ def build_first(directory: Path, chunks: Iterable[bytes], last_log_id: LogId, fi
 
 def newest_file(directory: Path) -> Path | None:
     """Return the current database file in a directory, if there is one."""
-    numbers = numbered_files(directory) if directory.is_dir() else {}
+    numbers = numbered_files(directory) if is_directory(directory) else {}
     return max(numbers, key=lambda path: numbers[path], default=None)

@@ -14,6 +14,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from raft_engine.common.system.paths import exists
 from raft_engine.errors import ConfigError, StorageError, StorageFailed
 from raft_engine.kv.commands import ABSENT, CHECK, DELETE, PUT, BadCommand, WireOperation, decode_command
 from raft_engine.kv.disk.disk_store import newest_file
@@ -134,9 +135,9 @@ def _readable(path: Path) -> Iterator[str]:
     """
     wal = path.with_name(f"{path.name}-wal")
     index = path.with_name(f"{path.name}-shm")
-    if not wal.exists() or wal.stat().st_size == HEADER_BYTES:
+    if not exists(wal) or wal.stat().st_size == HEADER_BYTES:
         yield uri_of(path, "mode=ro&immutable=1")
-    elif index.exists():
+    elif exists(index):
         yield uri_of(path, "mode=ro&readonly_shm=1")
     else:
         with tempfile.TemporaryDirectory(prefix="raft-inspect-") as directory:

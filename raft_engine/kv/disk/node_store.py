@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from raft_engine.common.system.paths import exists
 from raft_engine.errors import ConfigError, StorageFailed
 from raft_engine.kv.disk.disk_store import DiskStore, newest_file
 from raft_engine.kv.disk.inspection import opened_view
@@ -29,7 +30,7 @@ def open_node_store(data_dir: DataDir) -> DiskStore:
     directory = data_dir.state_machine_path
     point = data_dir.snapshots.newest()
     if point is not None and point.is_point:
-        awaits_installation = received_path(data_dir.path / SNAPSHOT_DIRECTORY, point).exists()
+        awaits_installation = exists(received_path(data_dir.path / SNAPSHOT_DIRECTORY, point))
         if not awaits_installation and newest_file(directory) is None:
             raise older_than_point(BEFORE_LOG, point.last_log_id, data_dir.path)
     return DiskStore(directory, cluster_id=lambda: data_dir.identity.cluster_id, converts=True)
@@ -45,7 +46,7 @@ def check_closed_store(data_dir: DataDir) -> None:
     """
     try:
         point, _chunks = newest_snapshot(data_dir.path) or (NO_SNAPSHOT, ())
-        if not point.is_point or received_path(data_dir.path / SNAPSHOT_DIRECTORY, point).exists():
+        if not point.is_point or exists(received_path(data_dir.path / SNAPSHOT_DIRECTORY, point)):
             return
         applied = _last_stored(data_dir)
     except (ConfigError, StorageFailed, OSError) as error:

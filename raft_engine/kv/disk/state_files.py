@@ -14,6 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.system.paths import exists
 from raft_engine.kv.disk.file_transfer import COPY_SUFFIX
 from raft_engine.kv.sqlite.database import Database
 from raft_engine.storage.files import Files, disk_errors
@@ -45,7 +46,7 @@ class StateFiles:
         Returns:
             The number of the newest complete file, or 1 if there is none.
         """
-        if not self.directory.exists():
+        if not exists(self.directory):
             self.files.mkdir(self.directory)
         # A killed process may have left file names that are not durable.
         self.files.fsync_dir(self.directory.parent)
@@ -66,7 +67,7 @@ class StateFiles:
     def remove(self, path: Path) -> None:
         """Remove a database file, and the files that SQLite keeps beside it."""
         for each in (path, *(path.with_name(path.name + suffix) for suffix in _COMPANIONS)):
-            if each.exists():
+            if exists(each):
                 self.files.unlink(each)
 
     def open_newest(self) -> Database:

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.system.paths import exists, is_directory
 from raft_engine.storage.directory.data_dir import DAMAGE_FILE, DAMAGE_MARKER, DIFFERENCE_MARKER, MARKERS_MADE_FILE
 from raft_engine.storage.files import Files, unlink_if_present
 from raft_engine.types.unreadable import UNREADABLE
@@ -70,12 +71,12 @@ def _read_file(directory: Path) -> Note:
 
 
 def _deleted_markers(directory: Path) -> list[str]:
-    were_made = (directory / MARKERS_MADE_FILE).exists()
-    return [name for name in _MARKERS if were_made and not (directory / name).exists()]
+    were_made = exists(directory / MARKERS_MADE_FILE)
+    return [name for name in _MARKERS if were_made and not exists(directory / name)]
 
 
 def _is_flagged(directory: Path) -> bool:
-    return directory.is_dir() and directory.stat().st_mode & _FLAG_BITS == _FLAG
+    return is_directory(directory) and directory.stat().st_mode & _FLAG_BITS == _FLAG
 
 
 def write_note(directory: Path, note: Note) -> None:
@@ -103,7 +104,7 @@ def make_markers(directory: Path) -> None:
     """
     if _deleted_markers(directory):
         write_note(directory, read_note(directory))
-    if (directory / MARKERS_MADE_FILE).exists():
+    if exists(directory / MARKERS_MADE_FILE):
         return
     for name, note in _MARKERS.items():
         Files().replace(directory / name, msgspec.json.encode(note))

@@ -22,6 +22,7 @@ from zlib import crc32
 from msgspec.structs import asdict
 
 from raft_engine.common.settings.class_setting import RECORD_OF_CLASS, RECORD_OF_OPTION
+from raft_engine.common.system.paths import exists, is_directory
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file
@@ -114,7 +115,7 @@ _FIXED_LOG_NAMES: Final = frozenset({MARKS_NAME, SPARE_NAME, GENERATION_NAME, PO
 
 def is_data_directory(path: Path) -> bool:
     """Return whether `path` looks like the directory of a node, or like retired data."""
-    return any((path / name).exists() for name in (IDENTITY_NAME, HARD_STATE_NAME, LOG_DIRECTORY, SNAPSHOT_DIRECTORY))
+    return any(exists(path / name) for name in (IDENTITY_NAME, HARD_STATE_NAME, LOG_DIRECTORY, SNAPSHOT_DIRECTORY))
 
 
 def data_directories_near(path: Path) -> list[Path]:
@@ -282,15 +283,15 @@ class _Inspection:
 
     def _note_interrupted_work(self) -> None:
         for name in PLAN_NAMES:
-            if not self._is_retired and (self._path / name).exists():
+            if not self._is_retired and exists(self._path / name):
                 self.notes.append(
                     f"{name}: a wipe or its undo was interrupted (the next start finishes it, and so does repeating the command)"
                 )
-        if (self._path / REPLACEMENT_NAME).exists():
+        if exists(self._path / REPLACEMENT_NAME):
             self.notes.append(
                 f"{REPLACEMENT_NAME}: the data was being replaced (the next start finishes it, and so does repeating the command)"
             )
-        elif (self._path / INCOMING_NAME).exists():
+        elif exists(self._path / INCOMING_NAME):
             self.notes.append(f"{INCOMING_NAME}: a new cluster's data was not completed; the next start removes it")
 
     def _belongs_in_directory(self, name: str) -> bool:
@@ -304,7 +305,7 @@ class _Inspection:
         """Note files that do not belong to a node. No node reads them, and they may be
         misplaced.
         """
-        names = self._files.names(directory) if directory.is_dir() else ()
+        names = self._files.names(directory) if is_directory(directory) else ()
         unknown = [name for name in names if not (is_ours(name) or _is_temporary(name) or is_audit_file(name))]
         if unknown:
             where = f"{directory.name}/" if directory != self._path else ""
@@ -355,7 +356,7 @@ class _Inspection:
     def log(self) -> Report | None:
         directory = self._path / LOG_DIRECTORY
         self._note_strays(directory, _is_log_file)
-        if not (directory / MARKS_NAME).exists() and not segment_paths(directory, self._files):
+        if not exists(directory / MARKS_NAME) and not segment_paths(directory, self._files):
             self._check_never_created(directory)
             return None
 
@@ -593,7 +594,7 @@ class _Inspection:
     def _is_installation_pending(self) -> bool:
         """Return whether the data of the newest point is in a leader's database that is not installed yet."""
         newest = self._newest_snapshot
-        return newest is not None and newest.is_point and received_path(self._path / SNAPSHOT_DIRECTORY, newest).exists()
+        return newest is not None and newest.is_point and exists(received_path(self._path / SNAPSHOT_DIRECTORY, newest))
 
     def _check_continued(self, machine_end: LogId) -> None:
         """Check that the log continues where the state machine or the newest snapshot ends, as a start would."""
