@@ -3,6 +3,7 @@
 import pytest
 
 from raft_engine.storage.interface import takes_data
+from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_replicated, in_memory
 from tests.recipes.applications import imported
 
@@ -80,3 +81,14 @@ def test_an_alias_gives_the_initial_value_and_sorts_a_set(annotation):
         machine = in_memory(shop)
         assert machine.tag("abcdefghijklmnop") == "abcdefghijklmnop"
         assert machine.add(7) == 7
+
+
+def test_an_object_may_be_created_with_type_arguments():
+    text = SHOP.replace("class Order:", "class Order[T]:").replace("append(order)", "append(Order[int](order.cost))")
+    with imported({"shop.py": text}) as (shop, _):
+        cluster = MemoryCluster({1: shop})
+        for cost in range(100):
+            cluster.client(shop).add({"cost": cost})
+        restarted = cluster.restarted(shop, cluster.snapshot(1))
+        assert restarted.orders == cluster.nodes[1].orders
+        assert b"".join(restarted.raft_content()) == b"".join(cluster.nodes[1].raft_content())

@@ -154,6 +154,8 @@ def layout_of(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
             members.extend(vars(base).items())
     slots = tuple(name for name, member in members if isinstance(member, MemberDescriptorType))
     cached = frozenset(name for name, member in members if isinstance(member, functools.cached_property))
+    if Generic in cls.__mro__:  # `Page[int](…)` notes its type arguments in the object, and `Page(…)` does not
+        cached |= {"__orig_class__"}
     return slots, cached
 
 
