@@ -28,6 +28,7 @@ lazy import psutil
 
 from raft_engine.common.settings.class_setting import CLASS_OPTION, SHARED
 from raft_engine.common.settings.node_toml import parse_node_toml
+from raft_engine.common.system.paths import exists, is_directory
 from raft_engine.common.texts.text import read_text
 from raftctl.advice import Advice, Command
 from raftctl.cluster.models import LogId
@@ -185,7 +186,7 @@ class Sandbox:
         if served_class is not None:
             _check_class(served_class)
         try:
-            if directory.exists() and any(directory.iterdir()):
+            if exists(directory) and any(directory.iterdir()):
                 raise CtlError(
                     "config", f"{directory} is not empty, and is not a local cluster", hint="choose another --dir"
                 )
@@ -265,7 +266,7 @@ class Sandbox:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                cwd=place if place and Path(place).is_dir() else None,
+                cwd=place if place and is_directory(Path(place)) else None,
                 start_new_session=True,
                 env=_AS_IN_PRODUCTION | without_secrets(),
             )
@@ -337,7 +338,7 @@ class Sandbox:
 
     def restore(self, number: int, retired: str) -> None:
         """Undo a wipe of a stopped node; does nothing if that was done already."""
-        if (self.data_path(number) / retired).exists():
+        if exists(self.data_path(number) / retired):
             self._raft_engine(number, "restore", "--retired", retired)
 
     def _raft_engine(self, number: int, verb: str, *options: str) -> str:
@@ -439,7 +440,7 @@ class Sandbox:
 
     def _write_missing_files(self, number: int) -> None:
         """Create a node's directory and node.toml. An existing file is kept, because it may have been edited."""
-        if not self._config(number).exists():
+        if not exists(self._config(number)):
             self._node_dir(number).mkdir(parents=True, exist_ok=True, mode=0o700)
             replace_file(self._config(number), self._node_toml(number).encode())
 
@@ -537,7 +538,7 @@ def pids_listening_at(port: int, ips: Collection[str] | None = None) -> list[int
 def _remove(path: Path) -> list[str]:
     """Remove a file or directory tree; return what could not be removed, and why."""
     try:
-        if path.is_symlink() or not path.is_dir():
+        if path.is_symlink() or not is_directory(path):
             path.unlink()
             return []
         failures = _remove_all(sorted(path.iterdir()))

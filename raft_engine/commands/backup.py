@@ -18,7 +18,7 @@ from raft_engine.commands.inspect import check_data_directory, check_new_file
 from raft_engine.commands.messages import say, say_left_out
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
-from raft_engine.common.system.paths import is_pipe
+from raft_engine.common.system.paths import is_directory, is_pipe
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
 from raft_engine.lifecycle.offline_backup import SavedOffline, save_offline
 from raft_engine.storage.files import disk_errors
@@ -58,7 +58,7 @@ def run(options: argparse.Namespace) -> int:
     check_data_directory(directory, "backup")
     check_new_file(directory, options.file)
     place = Path(options.file).absolute().parent
-    if not place.is_dir():
+    if not is_directory(place):
         raise NoSuchDirectory("the directory of the backup file does not exist", path=str(place))
     holder = holder_of(directory)
     if holder is not None:

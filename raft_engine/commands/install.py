@@ -15,6 +15,7 @@ from raft_engine.commands.exit_codes import DONE, REFUSED, SETTINGS
 from raft_engine.commands.messages import say
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
+from raft_engine.common.system.paths import exists
 from raft_engine.server.node_config import NodeConfig, load_node_config
 lazy from raft_engine.common.installer.clients import REVOKED, label_of, unknown_to
 lazy from raft_engine.common.installer.credentials import file_names
@@ -86,7 +87,7 @@ def _files_of(directory: Path, config: NodeConfig) -> dict[str, str]:
         paths[names["tls.cert"]] = config.tls.cert
     if config.tokens_file:
         paths[names["security.tokens"]] = config.tokens_file
-    return {name: text_of(path) for name, path in paths.items() if path.exists()}
+    return {name: text_of(path) for name, path in paths.items() if exists(path)}
 
 
 def _as_json(report: Report, *, dry_run: bool) -> str:

@@ -22,7 +22,7 @@ import msgspec
 from raft_engine.common.net.hosts import host_named, is_domain
 from raft_engine.common.settings.class_setting import CLASS_SETTING, why_no_class_name
 from raft_engine.common.settings.node_toml import parse_node_toml
-from raft_engine.common.system.paths import expand
+from raft_engine.common.system.paths import exists, expand
 from raft_engine.common.texts.quantities import unquoted
 from raft_engine.common.texts.text import UnreadableTextError, read_text
 from raft_engine.common.tls import default_domain, with_https
@@ -649,7 +649,7 @@ def _token_path(table: Mapping[str, object], base: Path, legacy_base: Path) -> P
         legacy_path = setting_path(written, "security.tokens", legacy_base)
     except ConfigError as error:
         raise TokensSettingError(str(error)) from error
-    return legacy_path if legacy_path.exists() and not path.exists() else path
+    return legacy_path if exists(legacy_path) and not exists(path) else path
 
 
 def setting_path(written: str, where: str, base: Path) -> Path:

@@ -19,6 +19,7 @@ import msgspec
 from raft_engine.common.settings.class_setting import CLASS_SETTING
 from raft_engine.common.settings.deployment import command_line
 from raft_engine.common.settings.node_toml import parse_node_toml
+from raft_engine.common.system.paths import is_file
 from raft_engine.common.texts.text import read_text
 from raft_engine.errors import ConfigError
 from raft_engine.server.file_hints import to_deliver
@@ -176,7 +177,7 @@ def _safe_message(path: Path, error: str) -> str:
     """
     try:
         written = parse_node_toml(read_text(path))["security"]["tokens"]
-        is_file = any((folder / Path(written).expanduser()).is_file() for folder in (path.parent, path.resolve().parent))
+        names_file = any(is_file(folder / Path(written).expanduser()) for folder in (path.parent, path.resolve().parent))
     except KeyError, OSError, ValueError, TypeError, RuntimeError:
-        is_file = False
-    return error if is_file else "security.tokens names no file"
+        names_file = False
+    return error if names_file else "security.tokens names no file"

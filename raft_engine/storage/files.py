@@ -21,6 +21,7 @@ from typing import Final
 
 from raft_engine.common.system.durable import drop_cache, write_behind
 from raft_engine.common.system.forks import close_in_children
+from raft_engine.common.system.paths import is_directory
 from raft_engine.errors import StorageFailed
 from raft_engine.storage.creation_time import created_at
 from raft_engine.storage.disk_calls import DiskCall
@@ -205,7 +206,7 @@ class Files:
 
     def is_directory(self, path: Path) -> bool:
         """Return whether `path` is a directory, and not a link to one."""
-        return path.is_dir() and not path.is_symlink()
+        return is_directory(path) and not path.is_symlink()
 
     def names(self, path: Path) -> list[str]:
         """Return the sorted names in the directory `path`; none if it does not exist."""

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raft_engine.common.system.file_stamp import Stamp, stamp_of
+from raft_engine.common.system.paths import is_file
 from raftctl.client.http_types import Tls
 from raftctl.client.plaintext import check_may_send
 from raftctl.client.tls import LoadedTls, load_tls
@@ -49,7 +50,7 @@ class FromFiles[T]:
         if stamps == old_stamps:
             return
         try:
-            if not all(path.is_file() for path in self._paths):  # a pipe can be read only once
+            if not all(is_file(path) for path in self._paths):  # a pipe can be read only once
                 return
             new = self._load()
         except CtlError, OSError:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import typer
 
+from raft_engine.common.system.paths import is_file
 from raftctl.advice import COMMAND, Command, Placeholder, TypedCommand
 from raftctl.command_table import PREFERRED
 from raftctl.config.settings import Flags
@@ -101,5 +102,5 @@ def _has_placeholder(value: object) -> bool:
 def _file_on_standard_input() -> str:
     """Return the file from which standard input is redirected, or "" for a pipe or a terminal."""
     path = os.path.realpath("/dev/stdin")
-    is_named_file = Path(path).is_file() and not path.startswith("/dev/fd/")
+    is_named_file = is_file(Path(path)) and not path.startswith("/dev/fd/")
     return path if is_named_file else ""

@@ -18,6 +18,7 @@ import tomlkit
 import tomlkit.container
 import tomlkit.items
 
+from raft_engine.common.system.paths import exists
 from raftctl.advice import Advice, Command
 from raftctl.config.file import ConfigFile, ContextEntry, no_such_context, parse, text_of
 from raftctl.config.known_clusters import unbind
@@ -247,7 +248,7 @@ def _check_can_write(target: Path) -> None:
 def _write_with_line_endings(target: Path, text: str) -> None:
     """Write the text with the line endings that the file has."""
     target.parent.mkdir(parents=True, exist_ok=True)
-    old_data = target.read_bytes() if target.exists() else b""
+    old_data = target.read_bytes() if exists(target) else b""
     if b"\r\n" in old_data:
         text = text.replace("\n", "\r\n")
     replace_file(target, text.encode())

@@ -8,6 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.system.paths import is_file
 from raftctl.config.manifest import read_manifest
 from raftctl.config.settings import Engine, Flags
 from raftctl.errors import usage
@@ -35,7 +36,7 @@ def with_kubeadm(flags: Flags, manifest: Path) -> Flags:
         if flags.cert is None:
             files |= {"cert": authority.with_name(f"{_CLIENT}.crt"), "key": authority.with_name(f"{_CLIENT}.key")}
         for name, path in files.items():
-            if getattr(flags, name) is None and not path.is_file():
+            if getattr(flags, name) is None and not is_file(path):
                 raise usage(f"kubeadm's file {path} does not exist", f"name the file: --{name} FILE")
         of_manifest = of_manifest.but(**files)
     return flags.over(of_manifest)  # a typed option takes precedence over the manifest

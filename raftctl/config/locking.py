@@ -13,6 +13,7 @@ from typing import BinaryIO, Final
 
 from raft_engine.common.system.atomic_file import NotDurableError, atomic_file
 from raft_engine.common.system.durable import keep_attributes
+from raft_engine.common.system.paths import exists
 from raftctl.config.warning import warn
 
 _CANNOT_REPLACE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
@@ -77,7 +78,7 @@ def replace_file(target: Path, data: bytes) -> None:
         with suppress(NotDurableError), atomic_file(target, inherit=inherit) as file:
             file.write(data)
     except OSError as error:
-        if error.errno not in _CANNOT_REPLACE or not target.exists():
+        if error.errno not in _CANNOT_REPLACE or not exists(target):
             raise
         with target.open("wb") as file:
             write_synced(file, data)

@@ -7,6 +7,8 @@ import os
 import stat
 from pathlib import Path
 
+from raft_engine.common.system.paths import is_directory
+
 
 def check_writable(path: Path, *, replaces: bool = False, makes_directories: bool = False) -> None:
     """Raise the error that creating a file would raise, as far as that is known without writing.
@@ -24,7 +26,7 @@ def check_writable(path: Path, *, replaces: bool = False, makes_directories: boo
         raise _error(errno.EEXIST, path)
     directory = path.absolute().parent
     if makes_directories:
-        if os.path.lexists(directory) and not directory.is_dir():
+        if os.path.lexists(directory) and not is_directory(directory):
             raise _error(errno.EEXIST, directory)  # as `mkdir` would
         while not os.path.lexists(directory):
             directory = directory.parent

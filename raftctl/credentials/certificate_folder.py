@@ -32,6 +32,7 @@ from raft_engine.common.certificates import Certificate, read_certificates
 from raft_engine.common.installer.clients import NEW_BELOW, REVOKED
 from raft_engine.common.net.hosts import is_domain
 from raft_engine.common.settings.token_lines import TokenLine, owner_of
+from raft_engine.common.system.paths import exists, is_directory
 from raft_engine.common.tls import is_about_another_key, read_credentials
 from raftctl.advice import NAME, Advice, Command, Hint
 from raftctl.config.environment import variable
@@ -144,7 +145,7 @@ class CertificateFolder:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(self.certificate(stem), self.key(stem), password=b"")
         except OSError as error:
             # A key that is merely damaged counts as present, so that the code that uses it reports the damage.
-            return self.key(stem).exists() and not is_about_another_key(error)
+            return exists(self.key(stem)) and not is_about_another_key(error)
         return True
 
     def command(self, command: Command) -> Command:
@@ -162,7 +163,7 @@ class CertificateFolder:
         hint = Advice("to create a new CA, and keep trusting this one", self.renewing(_AUTHORITY))
         if not renew:
             check_absent([certificate, key], hint)
-        earlier_pem = _read(certificate) if renew and certificate.exists() else b""
+        earlier_pem = _read(certificate) if renew and exists(certificate) else b""
         if domain is None and not earlier_pem:
             raise usage("--domain is missing", "write --domain NAME, with the name of the cluster in node.toml")
         pair = new_authority(self.domain if domain is None else checked_domain(domain), days)
@@ -232,9 +233,9 @@ class CertificateFolder:
     def _authority(self) -> Pair:
         certificate = self.certificate(_AUTHORITY)
         key = self.key(_AUTHORITY)
-        if self._is_pending(key) or key.exists():
+        if self._is_pending(key) or exists(key):
             return Pair(self._pending_or_stored(certificate), self._pending_or_stored(key))
-        if not certificate.exists():
+        if not exists(certificate):
             hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
             raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
         hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
@@ -259,7 +260,7 @@ class CertificateFolder:
         """Return the hosts of a node, together with the loopback names that every machine has."""
         hosts = list(wanted.hosts)
         present = self.certificate(wanted.stem)
-        if not hosts and present.exists():
+        if not hosts and exists(present):
             hosts = list(certificates_in(present)[0].names[1:])  # the first name is that of the node
         if not hosts:
             node_id = wanted.stem.removeprefix("node-")
@@ -298,7 +299,7 @@ class CertificateFolder:
     def _present_name_with_id(self, stem: str) -> str | None:
         """Return the DNS name with an id in a client's present certificate, or None if there is none."""
         present = self.certificate(stem)
-        if not present.exists():
+        if not exists(present):
             return None
         return next(filter(has_id, certificates_in(present)[0].hosts), None)
 
@@ -352,7 +353,7 @@ class CertificateFolder:
         the hint is about the first that is wanted.
         """
         for one in wanted:
-            if self.certificate(one.stem).exists() or self.key(one.stem).exists():
+            if exists(self.certificate(one.stem)) or exists(self.key(one.stem)):
                 return self._how_to_renew(one)
         return self._how_to_renew(wanted[0])
 
@@ -403,7 +404,7 @@ class CertificateFolder:
     def _machine_settings(self, cluster: str, machine: Machine, directory: Path) -> str:
         """Return the text of a machine's node.toml. In an existing file, only the addresses change."""
         path = directory / SETTINGS_FILE
-        if not path.exists():
+        if not exists(path):
             return with_tuning(settings_of(cluster, machine), self.machines.values())
         if machine_in(directory) is None:
             hint = "correct it, or delete the directory so that it is created again"
@@ -440,7 +441,7 @@ class CertificateFolder:
         for stem in (f"node-{node_id}" for node_id in self.node_ids()):
             with suppress(OSError, CtlError):
                 directory = self._machine_directory(stem)
-                is_key_here = self._key_in_folder(stem).exists()
+                is_key_here = exists(self._key_in_folder(stem))
                 if not is_key_here and _read(directory / f"{stem}.crt") == _read(self.certificate(stem)):
                     found[stem] = directory
         return found
@@ -469,7 +470,7 @@ class CertificateFolder:
 
     def tokens(self, *, must_exist: bool = False) -> list[TokenLine]:
         """Return the clients in the tokens file."""
-        lines = read_lines(self.tokens_file) if must_exist or self.tokens_file.exists() else []
+        lines = read_lines(self.tokens_file) if must_exist or exists(self.tokens_file) else []
         return [client for _text, client in lines if client is not None]
 
     def lines_of(self, stem: str) -> list[TokenLine]:
@@ -479,7 +480,7 @@ class CertificateFolder:
 
     def is_revoked(self, stem: str) -> bool:
         """Return whether a certificate of this directory was revoked, and no line admits it."""
-        if not self.certificate(stem).exists() or not self.tokens_file.exists():
+        if not exists(self.certificate(stem)) or not exists(self.tokens_file):
             return False
         if self.lines_of(stem):
             return False
@@ -500,7 +501,7 @@ class CertificateFolder:
             drop: The lines to delete.
             revoke: The lines to replace with a comment that records their revocation.
         """
-        lines = read_lines(self.tokens_file) if self.tokens_file.exists() else []
+        lines = read_lines(self.tokens_file) if exists(self.tokens_file) else []
         kept = [text for text, client in lines if client not in drop and client not in revoke]
         if NEW_BELOW not in kept:  # by this comment, the installer tells new lines from those of versions before 0.5
             kept.append(NEW_BELOW)
@@ -523,7 +524,7 @@ class CertificateFolder:
             its final name. If one of them fails, no file is written.
         """
         before_files: list[Callable[[], None]] = []
-        is_new = not self.path.exists()  # taking the lock creates the directory
+        is_new = not exists(self.path)  # taking the lock creates the directory
         with exclusive(self.tokens_file, dry_run=self._dry_run):
             self._pending = {}
             try:
@@ -541,7 +542,7 @@ class CertificateFolder:
     def _delete_obsolete(self) -> None:
         for path in self._obsolete:
             with suppress(OSError):  # a directory with anything else in it stays
-                if path.is_dir():
+                if is_directory(path):
                     path.rmdir()
                 else:
                     path.unlink()

@@ -14,6 +14,7 @@ import enum
 from contextlib import suppress
 from pathlib import Path
 
+from raft_engine.common.system.paths import exists
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, find_context
@@ -54,7 +55,7 @@ def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: 
     has_dir_option = directory is not None
     is_named_by_option = bool(flags.context or flags.endpoint)
     is_cluster_named = is_named_by_option or (not has_dir_option and bool(variable("CONTEXT")))
-    if is_cluster_named and (folder.files() or folder.tokens_file.exists()):
+    if is_cluster_named and (folder.files() or exists(folder.tokens_file)):
         _check_belongs(folder, settings, has_dir_option=has_dir_option)
     return folder
 
@@ -72,10 +73,10 @@ def _chosen_path(settings: Settings, directory: Path | None, *, may_be_absent: b
     if flags.context or flags.endpoint:
         return of_context
     if variable("CONTEXT"):
-        if local.exists():
+        if exists(local):
             warn(f"this command uses {of_context} instead of ./{local}, because RAFTCTL_CONTEXT is set")
         return of_context
-    if local.exists():
+    if exists(local):
         warn(f"this command uses ./{local}, but the current cluster has its certificates in {of_context}")
         return local
     may_be_for_new_cluster = may_be_absent and not flags.confirm

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from raft_engine.common.system.paths import exists
 from raftctl.advice import FILE, Advice, Command
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.file import ContextEntry, find_context
@@ -62,7 +63,7 @@ def folders_of(settings: Settings) -> list[CertificateFolder]:
     with suppress(CtlError, OSError):
         for path in (Path(FOLDER), folder_of(settings.cacert)):
             folder = CertificateFolder(path)
-            if not folder.tokens_file.exists() or not has_authority_of(folder, settings):
+            if not exists(folder.tokens_file) or not has_authority_of(folder, settings):
                 continue
             if folder.machines or context_of(folder):
                 found.setdefault(path.resolve(), folder)

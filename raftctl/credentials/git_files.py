@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common.system.paths import exists
 from raftctl.config.reading import read_bytes
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.secret_files import PUBLIC, NewFile
@@ -32,7 +33,7 @@ def write_git_files(folder: CertificateFolder, cluster: str) -> None:
     for name, section in _SECTIONS.items():
         path = folder.path.parent / name
         with os_errors_as("config", f"{path} cannot be read"):
-            present = read_bytes(path) if path.exists() else b""
+            present = read_bytes(path) if exists(path) else b""
         heading, *lines = (line.format(cluster=cluster, domain=cluster.lower()).encode() for line in section)
         if heading not in present:
             earlier = [present] if present else []

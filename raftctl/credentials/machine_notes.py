@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raft_engine.common.installer.clients import DECOMMISSIONED, decommissioned_in
+from raft_engine.common.system.paths import exists
 from raftctl.advice import Advice
 from raftctl.config.locking import exclusive
 from raftctl.config.reading import read_text
@@ -121,4 +122,4 @@ def how_to_record(folder: CertificateFolder, node: int) -> Advice:
 
 
 def _text_of(folder: CertificateFolder) -> str:
-    return read_text(folder.tokens_file) if folder.tokens_file.exists() else ""
+    return read_text(folder.tokens_file) if exists(folder.tokens_file) else ""

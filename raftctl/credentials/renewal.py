@@ -7,6 +7,7 @@ import re
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.system.paths import exists
 from raftctl.advice import Advice, Command
 
 FOLDER: Final = "certs"
@@ -53,6 +54,6 @@ def how_to_renew(path: Path, *, is_of_etcd: bool = False) -> Advice:
     """
     if is_of_etcd or _MADE_HERE.fullmatch(path.stem) is None:
         return Advice(f"renew {path} with the tool that issued it")
-    if (path.parent / "ca.key").exists():
+    if exists(path.parent / "ca.key"):
         return Advice(renewing(path.stem, path.parent))
     return Advice("on the machine that has ca.key", renewing(path.stem, Path(FOLDER)), f"then replace {path} and its key")

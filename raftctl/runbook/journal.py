@@ -55,6 +55,7 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress
 from raft_engine.common.system.durable import sync_directory
+from raft_engine.common.system.paths import exists, is_directory, is_file
 from raft_engine.common.texts.wording import utc_text
 from raftctl.advice import NO_ADVICE, RUN, Advice, Command, see
 from raftctl.config.locking import exclusive, replace_file, write_synced
@@ -321,7 +322,7 @@ class RunFile(msgspec.Struct, frozen=True):
 def read_runs() -> Iterator[RunFile]:
     """Return all runs, newest first."""
     folder = runs_path()
-    runs = [read_run(path) for path in folder.glob("*.jsonl")] if folder.is_dir() else []
+    runs = [read_run(path) for path in folder.glob("*.jsonl")] if is_directory(folder) else []
     yield from sorted(runs, key=lambda run: (_start_time_for_sorting(run), run.run_id), reverse=True)
 
 
@@ -468,7 +469,7 @@ def _record_if_intact(line: bytes, previous: str, number: int) -> Record | None:
 
 def has_journal(run_id: str) -> bool:
     """Whether this machine has the journal of a run."""
-    return _RUN_ID.fullmatch(run_id) is not None and (runs_path() / f"{run_id}.jsonl").is_file()
+    return _RUN_ID.fullmatch(run_id) is not None and is_file(runs_path() / f"{run_id}.jsonl")
 
 
 def _path_of(run_id: str) -> Path:
@@ -527,7 +528,7 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
     run_id = run.run_id
     path = runs_path() / f"{run_id}.jsonl"
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    local_journal = path.read_bytes() if path.exists() else b""
+    local_journal = path.read_bytes() if exists(path) else b""
     has_every_record = local_journal.startswith(data[: run.whole_bytes])
     if has_every_record:
         return run_id
@@ -539,7 +540,7 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
         confirm(run)
     with exclusive(path):
         # Another process may have written or opened the journal since it was read above.
-        if path.exists() and (path.read_bytes() != local_journal or is_running(path)):
+        if exists(path) and (path.read_bytes() != local_journal or is_running(path)):
             raise CtlError("locked", f"another process on this machine is working on run {run_id}", hint="wait for it")
         replace_file(path, data)
     sync_directory(path.parent)

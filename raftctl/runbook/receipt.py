@@ -11,6 +11,7 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
+from raft_engine.common.system.paths import exists
 from raftctl.config.locking import replace_file
 from raftctl.runbook.framework import Detail, Runbook
 from raftctl.runbook.journal import Journal, RunFile, read_run
@@ -48,7 +49,7 @@ def receipt_of(journal: Journal) -> dict[str, Any]:
 def write_receipt(journal: Journal, data: dict[str, Any]) -> Path:
     """Write the receipt next to the journal, unless the receipt exists. Return the receipt's path."""
     path = journal.path.with_suffix(".receipt.json")
-    if not path.exists():
+    if not exists(path):
         replace_file(path, json.dumps(data, indent=2).encode() + b"\n")
     return path
 

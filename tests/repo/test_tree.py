@@ -48,3 +48,11 @@ def test_nothing_is_imported_from_a_module_of_tests():
     """Helpers live in modules of their own, so that a test can be changed or deleted alone."""
     files = [path for path in tracked("*.py") if path.name != "test_disk_store.py"]  # its child process imports that module
     assert lines_with(re.compile(r"^\s*(from|import) tests\.\S*\btest_"), files) == []
+
+
+def test_no_error_of_a_disk_is_taken_for_a_missing_file():
+    files = [
+        path for path in tracked("raft_engine/*.py", "raftctl/*.py") if path.stem not in ("failure_report", "lock_holder")
+    ]
+    assert files
+    assert lines_with(re.compile(r"\.(exists|is_dir|is_file)\(\)"), files) == [], "use raft_engine.common.system.paths"

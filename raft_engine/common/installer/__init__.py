@@ -13,6 +13,7 @@ from typing import Final
 
 _SHARED: Final = (
     "system.durable",
+    "system.paths",
     "system.atomic_file",
     "settings.service_layout",
     "net.hosts",

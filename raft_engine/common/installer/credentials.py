@@ -36,6 +36,7 @@ from raft_engine.common.installer.record import Record
 from raft_engine.common.installer.settings import Settings
 from raft_engine.common.settings.service_layout import SERVICE_USER
 from raft_engine.common.settings.token_lines import TokenLine, client_of, shown_prefixes
+from raft_engine.common.system.paths import exists
 
 _FILE_CONTENT: Final = re.compile("\n|-----BEGIN|sha256:")
 """Matches what only the content of a PEM file or a tokens file has, and no path."""
@@ -223,7 +224,7 @@ def _why_not_replace(update: _Update) -> str | None:
     path = update.path
     if text_of(path) == update.new_text or path.parent.resolve().is_relative_to(ETC.resolve()):
         return None
-    if path.exists() and SERVICE_USER in {path.owner(), path.group()}:
+    if exists(path) and SERVICE_USER in {path.owner(), path.group()}:
         return None
     return f"{update.setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself"
 

@@ -23,6 +23,7 @@ from raft_engine.common.installer.machine import ETC, ROOT, UNITS, Changes, Inst
 from raft_engine.common.installer.settings import Settings
 from raft_engine.common.installer.software import require_space
 from raft_engine.common.settings.service_layout import SERVICE_DATA, SERVICE_UNIT, SERVICE_USER
+from raft_engine.common.system.paths import exists, is_file
 
 _DEFAULT_DIRECTORY: Final = ROOT / Path(SERVICE_DATA).relative_to("/")
 _DROP_IN: Final = UNITS / f"{SERVICE_UNIT}.d/data.conf"
@@ -89,7 +90,7 @@ def _needs_link(path: Path) -> bool:
 
 
 def _is_same(one: Path, other: Path) -> bool:
-    return one == other or (one.exists() and other.exists() and one.samefile(other))
+    return one == other or (exists(one) and exists(other) and one.samefile(other))
 
 
 def is_copy(directory: Path, *, of: Path) -> bool:
@@ -101,7 +102,7 @@ def is_copy(directory: Path, *, of: Path) -> bool:
 
     def sizes(root: Path) -> set[tuple[Path, int]]:
         files = [file for pattern in ("hard_state", "log/*", "snapshots/*", "sm/**/*") for file in root.glob(pattern)]
-        return {(file.relative_to(root), file.stat().st_size) for file in files if file.is_file()}
+        return {(file.relative_to(root), file.stat().st_size) for file in files if is_file(file)}
 
     if _is_same(directory, of):
         return True
@@ -135,7 +136,7 @@ def _refuse_foreign_files(request: Request, target: Path) -> None:
 
 
 def _was_opened_by_node(directory: Path) -> bool:
-    return (directory / "lock").exists()
+    return exists(directory / "lock")
 
 
 def _names_in(directory: Path) -> set[str]:
@@ -177,7 +178,7 @@ def put_access(target: Path, changes: Changes) -> None:
         # systemd reads a path in double quotes with backslash escapes, as JSON writes it, and expands a single `%`.
         quoted = json.dumps(str(target), ensure_ascii=False).replace("%", "%%")
         changes.put(_DROP_IN, f"[Service]\nReadWritePaths={quoted}\n")
-    elif _DROP_IN.exists():
+    elif exists(_DROP_IN):
         changes.put(_DROP_IN, "[Service]\n")
 
 
@@ -207,7 +208,7 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
             raise _cannot_move(foreground_data, target)
         return
 
-    is_move_interrupted = (target / _INCOMING).exists()
+    is_move_interrupted = exists(target / _INCOMING)
     if foreground_data is not None:
         belongs_to_caller = foreground_data == callers_directory
         if not belongs_to_caller or not _is_empty_except_incoming(target):

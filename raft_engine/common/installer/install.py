@@ -23,7 +23,6 @@ import time
 from contextlib import ExitStack
 from dataclasses import asdict, replace
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raft_engine.common.installer.credentials import put_credentials
@@ -47,6 +46,7 @@ from raft_engine.common.installer.settings import (
 from raft_engine.common.installer.software import Software, current_environment, prepare, switch, version_in
 from raft_engine.common.installer.timers import put_plaintext_permission, put_timers
 from raft_engine.common.settings.service_layout import SERVICE_UNIT, SERVICE_USER
+from raft_engine.common.system.paths import exists
 
 _LISTEN: Final = ("listen.management", "listen.raft")
 
@@ -68,7 +68,7 @@ def install(request: Request) -> Report:
     """
     if not os.access(ETC.parent, os.W_OK):
         raise InstallError(f"{ETC.parent} is not writable; run the command with sudo")
-    if not (ROOT / "run/systemd/system").exists():
+    if not exists(ROOT / "run/systemd/system"):
         raise InstallError("the machine does not run systemd; start the node with its own service manager")
     with ExitStack() as cleanup:
         old_umask = os.umask(0o022)
@@ -120,7 +120,7 @@ def _sync(report: Report) -> None:
     directories = [ETC.parent, UNITS]
     if report.starts:
         directories.append(directory_of(report.settings))
-    run("sync", "--file-system", *filter(Path.exists, directories))
+    run("sync", "--file-system", *filter(exists, directories))
 
 
 def _current_record(request: Request, service: Service) -> Record:

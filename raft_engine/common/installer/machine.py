@@ -13,6 +13,7 @@ from typing import Any, Final
 from raft_engine.common.installer.differences import Difference
 from raft_engine.common.settings.service_layout import SERVICE_CONFIG, SERVICE_USER
 from raft_engine.common.system.atomic_file import atomic_file, rename_durably
+from raft_engine.common.system.paths import exists
 from raft_engine.common.texts.text import UnreadableTextError, decode
 
 ROOT: Final = Path(os.environ.get("RAFT_INSTALL_ROOT", "/"))
@@ -189,7 +190,7 @@ def text_of(path: Path) -> str:
         InstallError: The file is not in UTF-8.
     """
     try:
-        return decode(path.read_bytes() if path.exists() else b"", str(path))
+        return decode(path.read_bytes() if exists(path) else b"", str(path))
     except UnreadableTextError as error:
         raise InstallError(f"{error}; {error.hint}") from error
 

@@ -13,6 +13,7 @@ from raft_engine.common.installer.service import Service
 from raft_engine.common.installer.settings import SETTINGS_FILE, Settings, present_settings
 from raft_engine.common.installer.timers import TIMERS, digest_of_token
 from raft_engine.common.settings.service_layout import SERVICE_UNIT
+from raft_engine.common.system.paths import exists
 
 
 def disable(request: Request, service: Service) -> Report:
@@ -41,7 +42,7 @@ def _plan_timers_and_report_tokens(settings: Settings, changes: Changes) -> None
     """Add the changes that disable the timers, and report the hash of each timer's token that the machine has."""
     for name, timer in TIMERS.items():
         unit = timer.unit.format(settings["cluster"])
-        if (ETC / timer.token).exists():
+        if exists(ETC / timer.token):
             changes.report.timers[name] = digest_of_token(timer)
         if property_of(unit, "UnitFileState") == "enabled":
             changes.add(f"disable {unit}", partial(run, "systemctl", "disable", "--now", unit))

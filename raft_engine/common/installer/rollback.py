@@ -30,6 +30,7 @@ from raft_engine.common.installer.settings import (
 )
 from raft_engine.common.installer.software import current_environment, switch, version_in, why_broken
 from raft_engine.common.settings.service_layout import SERVICE_UNIT
+from raft_engine.common.system.paths import exists
 
 _RECENT_S: Final = 300.0
 """How far back the log is read if the node was restarted without a change."""
@@ -152,7 +153,7 @@ def _why_unfit(request: Request, previous: Previous, settings: Settings) -> str:
     """Return why the previous software cannot run with these settings and the node's data, or ""."""
     environment = Path(previous.environment)
     data = directory_of(settings)
-    if not (previous.environment and (environment / "bin/raft-engine").exists()):
+    if not (previous.environment and exists(environment / "bin/raft-engine")):
         return "the previous software is gone"
     version = f"version {version_in(environment)}"
     if is_unsupported(version_in(environment)):

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.installer.machine import ROOT, UNITS, Changes, InstallError, Request, link, run, text_of
 from raft_engine.common.settings.service_layout import SERVICE_UNIT
+from raft_engine.common.system.paths import exists
 
 OPT: Final = ROOT / "opt"
 _BIN: Final = ROOT / "usr/local/bin"
@@ -47,7 +48,7 @@ class Software(NamedTuple):
 def current_environment() -> Path | None:
     """Return the environment that the service uses at its next start."""
     program = _BIN / "raft-engine"
-    if program.is_symlink() or program.exists():  # a dangling link counts too
+    if program.is_symlink() or exists(program):  # a dangling link counts too
         bin_directory = program.resolve().parent
         return bin_directory.parent
     return None
@@ -87,7 +88,7 @@ def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     """Return the intended software. An environment that is missing, or does not start, is built."""
     software = _obtain(request, changes, cleanup)
     changes.report.version = version_in(software.built)
-    if software.starts and not (software.built / _SHIPPED_UNITS / SERVICE_UNIT).exists():
+    if software.starts and not exists(software.built / _SHIPPED_UNITS / SERVICE_UNIT):
         raise InstallError(f"{software.built / _SHIPPED_UNITS} has no units; install the package without pip's option -e")
     return software
 
@@ -139,8 +140,8 @@ def _places(request: Request) -> list[Path]:
 
 def _is_installed(place: Path, request: Request) -> bool:
     if request.wheels:
-        return (place / _COMPLETE_MARKER).exists()  # an interrupted build is repeated
-    return place.exists()  # nothing can be built, so any environment is worth a try
+        return exists(place / _COMPLETE_MARKER)  # an interrupted build is repeated
+    return exists(place)  # nothing can be built, so any environment is worth a try
 
 
 def _build_new(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
@@ -252,7 +253,7 @@ def require_visible(*paths: str) -> None:
 
 def require_space(path: Path, needed: int) -> None:
     """Refuse to go on unless the file system of `path` has this many free bytes."""
-    nearest_existing = next(filter(Path.exists, (path, *path.parents)))
+    nearest_existing = next(filter(exists, (path, *path.parents)))
     free = shutil.disk_usage(nearest_existing).free
     if free < needed:
         raise InstallError(f"{path} has {free // 10**6} MB free, but needs {needed // 10**6} MB; free some space there")
@@ -276,7 +277,7 @@ def _links_to(environment: Path) -> dict[Path, Path]:
     """Return the path and the target of each link that selects an environment, in the order in which they are changed."""
     links = {}
     alias = OPT / "raft"
-    if alias.is_symlink() or not alias.exists():  # a real directory of this name stays
+    if alias.is_symlink() or not exists(alias):  # a real directory of this name stays
         links[alias] = environment.resolve()
     for name in ("raftctl", "raft-engine"):
         links[_BIN / name] = environment.resolve() / "bin" / name

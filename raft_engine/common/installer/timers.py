@@ -17,6 +17,7 @@ from raft_engine.common.installer.machine import (
     text_of,
 )
 from raft_engine.common.installer.settings import Settings
+from raft_engine.common.system.paths import exists
 
 _HEADER: Final = "# The installation rewrites this file. To keep your own edits, delete this line.\n"
 _PLAINTEXT_DROP_IN: Final = "insecure-allow-plaintext.conf"
@@ -66,7 +67,7 @@ def put_plaintext_permission(changes: Changes) -> None:
         drop_in = UNITS / f"{service}.d" / _PLAINTEXT_DROP_IN
         if is_allowed:
             changes.put(drop_in, _PLAINTEXT_PERMISSION)
-        elif drop_in.exists():
+        elif exists(drop_in):
             changes.add(f"delete {drop_in}", drop_in.unlink)
 
 
@@ -86,7 +87,7 @@ def _put_timer(request: Request, name: str, timer: Timer, unit: str, changes: Ch
     token_file = ETC / timer.token
     context_file = ETC / timer.context
     context_text = text_of(context_file)
-    is_on = token_file.exists() and property_of(unit, "UnitFileState") == "enabled"
+    is_on = exists(token_file) and property_of(unit, "UnitFileState") == "enabled"
     is_wanted = request.timers.get(name, is_on)
     is_on_afterwards = is_on if request.dry_run else is_wanted
     if is_on_afterwards:

@@ -61,9 +61,16 @@ def is_directory(path: Path) -> bool:
     return stat.S_ISDIR(_mode_of(path) or 0)
 
 
+def is_file(path: Path) -> bool:
+    """Return whether a path leads to a regular file. Errors are raised as by `exists`."""
+    return stat.S_ISREG(_mode_of(path) or 0)
+
+
 def _mode_of(path: Path) -> int | None:
     try:
         return path.stat().st_mode
+    except ValueError:  # no file can have this name
+        return None
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
             return None

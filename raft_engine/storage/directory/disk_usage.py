@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raft_engine.common.system.paths import is_file
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.wipe_plans import RETIRED_PATTERN
 from raft_engine.storage.disk_space import disk_space
@@ -60,6 +61,6 @@ def _files_in(paths: Iterable[Path]) -> Iterator[os.stat_result]:
     """Yield each path that is a file, and the files below each other path."""
     for path in paths:
         below = (Path(parent, name) for parent, _subdirectories, names in os.walk(path) for name in names)
-        for file in [path] if path.is_file() else below:
+        for file in [path] if is_file(path) else below:
             with suppress(FileNotFoundError):  # the engine deletes files meanwhile
                 yield file.lstat()

@@ -23,6 +23,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raft_engine.common.system.paths import is_directory, is_file
 from raft_engine.errors import StorageError
 from raft_engine.storage.directory.replacement import INCOMING_NAME, is_replaced, remove_tree, why_replaced
 from raft_engine.storage.directory.wipe_plans import RETIRED_PATTERN, age_of, read_note
@@ -109,7 +110,7 @@ def _newest_first(data_dir: Path, files: Files) -> Iterator[Path]:
     names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(data_dir)), key=age_of)
     for name in reversed(names):
         directory = data_dir / name
-        if not directory.is_symlink() and directory.is_dir():
+        if not directory.is_symlink() and is_directory(directory):
             yield directory
 
 
@@ -187,6 +188,6 @@ def remove_retired(path: Path, name: str, files: Files) -> None:
         for file in list(doomed.rglob("*")):
             if file.is_symlink():
                 files.unlink(file)
-            elif file.is_file() and file.stat().st_size > STEP_BYTES:
+            elif is_file(file) and file.stat().st_size > STEP_BYTES:
                 free(files, unname(files, file))  # in steps, so that syncs of the log are not delayed
         remove_tree(doomed, files)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, Protocol
 
 from raft_engine.common.history_keys import is_history
-from raft_engine.common.system.paths import is_pipe
+from raft_engine.common.system.paths import is_directory, is_pipe
 from raft_engine.errors import NewerFormat, StorageError
 from raft_engine.kv.stream import STATE_MACHINE, KeyBlock, decode_blocks
 from raft_engine.storage.backup_format import BackupDescription, BackupReader, LeftOut
@@ -203,7 +203,7 @@ def opened(path: Path) -> Iterator[tuple[BinaryIO, str]]:
         yield sys.stdin.buffer, "standard input"
         return
     path = path_of(str(path), "FILE", code="usage")
-    if path.is_dir():
+    if is_directory(path):
         raise usage(f"{path} is a directory; name one of its files")
     with as_argument_error(path):
         stream = path.open("rb")

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raft_engine.common.backup_record import RECORD_KEY, BackupRecord, RecordedLogId, encode_record
+from raft_engine.common.system.paths import exists
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import DESCRIPTION_BYTES_MAX, BackupDescription, read_description
 from raftctl.actions.action import Plan
@@ -280,7 +281,7 @@ class Saver:
                 self._skip_node_or_raise(source.node, error)
                 file.remove()
                 return None
-            can_resume = file.path.exists()  # `UnfinishedFile` removes itself if the disk fills up, or its renaming fails
+            can_resume = exists(file.path)  # `UnfinishedFile` removes itself if the disk fills up, or its renaming fails
             if not can_resume:
                 self._free_on_node(source)
             raise

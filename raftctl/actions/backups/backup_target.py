@@ -22,7 +22,7 @@ import msgspec
 
 from raft_engine.common.system.atomic_file import NotDurableError, rename_durably
 from raft_engine.common.system.durable import WRITE_BEHIND_BYTES, drop_cache, sync, write_behind
-from raft_engine.common.system.paths import is_pipe
+from raft_engine.common.system.paths import exists, is_directory, is_file, is_pipe
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
 from raftctl.actions.backups.backup_retention import Retention, Stored
@@ -69,14 +69,14 @@ class Target:
         if path.is_symlink():
             path = path.resolve()  # the link stays, and leads to the new backup
         self.path = path
-        self.is_directory = path.is_dir()
+        self.is_directory = is_directory(path)
         self._intact: dict[Path, bool] = {}
         """The result for each file that was verified, so that no file is read twice."""
         asks_for_directory = written.endswith("/")
-        if not self.is_directory and (asks_for_directory or not path.parent.is_dir()):
+        if not self.is_directory and (asks_for_directory or not is_directory(path.parent)):
             missing = path if asks_for_directory else path.parent
             raise usage(f"there is no directory {missing}", f"mkdir -p {missing}, or mount the missing volume")
-        if path.exists() and not self.is_directory and not path.is_file():
+        if exists(path) and not self.is_directory and not is_file(path):
             raise usage(f"{path} is neither a file nor a directory", "name a file")
 
     def part_of(self, about: BackupDescription) -> Path:
@@ -88,7 +88,7 @@ class Target:
         """Return the unfinished files that may be continued, newest first."""
         if not self.is_directory:
             part = self.path.with_name(self.path.name + PART_SUFFIX)
-            return [part] if part.is_file() else []
+            return [part] if is_file(part) else []
         return sorted(_named(self.path, cluster, BACKUP_SUFFIX + PART_SUFFIX), reverse=True)
 
     def backups(self, cluster: str) -> dict[str, list[Stored]]:
@@ -173,7 +173,7 @@ class Target:
 def _named(directory: Path, cluster: str, suffix: str) -> Iterator[Path]:
     """Yield the files whose names match the pattern of `file_name` for this cluster."""
     pattern = re.compile(rf"{re.escape(file_stem(cluster))}-\d{{8}}T\d{{6}}Z-\d+{re.escape(suffix)}")
-    return (path for path in directory.iterdir() if pattern.fullmatch(path.name) and path.is_file())
+    return (path for path in directory.iterdir() if pattern.fullmatch(path.name) and is_file(path))
 
 
 def described(path: Path) -> BackupDescription | None:

@@ -23,6 +23,7 @@ from typing import BinaryIO, Final, cast
 
 import msgspec
 
+from raft_engine.common.system.paths import is_file
 from raft_engine.storage.backup_format import BackupDescription, file_stem
 from raftctl.actions.backups.backup_file import Summary
 from raftctl.actions.backups.backup_retention import Retention, Stored
@@ -53,7 +54,7 @@ class SnapshotTarget(Target):
 
     def _stored(self, cluster: str) -> Iterator[Stored]:
         for path in sorted(self.path.iterdir()):
-            if (found := re.fullmatch(re.escape(file_stem(cluster)) + _NAME, path.name)) and path.is_file():
+            if (found := re.fullmatch(re.escape(file_stem(cluster)) + _NAME, path.name)) and is_file(path):
                 revision = int(found["revision"])
                 is_current = not found["stale"]
                 # The name does not say which node made the snapshot.

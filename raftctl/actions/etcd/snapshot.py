@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from raft_engine.common.system.paths import is_directory
 from raftctl.actions.backups.backup_target import PART_SUFFIX, UnfinishedFile, refuse_pipe
 from raftctl.actions.reports.digest_comparison import WAIT_S_MAX
 from raftctl.actions.triggers import reachable_status
@@ -43,7 +44,7 @@ def snapshot_path(file: str) -> Path:
     path = path_of(file, file, code="usage")
     refuse_pipe(path, "name a file")
     path = path.absolute()
-    if path.is_dir() or not path.parent.is_dir():
+    if is_directory(path) or not is_directory(path.parent):
         raise usage(f"{printable(file)} is not a file in an existing directory", "name a file")
     if not os.access(path.parent, os.W_OK):
         raise usage(f"{printable(str(path.parent))} cannot be written", "name a file in another directory")

@@ -12,6 +12,7 @@ import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 
+from raft_engine.common.system.paths import is_file
 from raftctl.config.paths import state_path
 from raftctl.errors import CtlError, os_errors_as
 
@@ -56,7 +57,7 @@ def forget(run_id: str) -> None:
 
 def _delete_file_in_place_of_directory() -> None:
     """Delete the empty file that `doctor` of 0.5.0 can leave there, which would block every restore."""
-    if _directory().is_file():
+    if is_file(_directory()):
         _directory().unlink(missing_ok=True)
 
 

@@ -14,6 +14,7 @@ from typing import Annotated, Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.settings.token_lines import TokenLine
+from raft_engine.common.system.paths import exists
 from raftctl.advice import HOST, NAME, Advice, Command, Placeholder
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import inspect
@@ -282,7 +283,7 @@ def client(
 
 def _with_present_rights(folder: CertificateFolder, wanted: Wanted) -> Wanted:
     """Return the request with the role and the prefixes of the existing certificate, if that has a role."""
-    lines = folder.lines_of(wanted.stem) if folder.certificate(wanted.stem).exists() else []
+    lines = folder.lines_of(wanted.stem) if exists(folder.certificate(wanted.stem)) else []
     return wanted._replace(role=lines[0].role, prefixes=lines[0].prefixes) if lines else wanted
 
 
@@ -290,9 +291,9 @@ def _check_stays_limited(folder: CertificateFolder, wanted: Wanted) -> None:
     if wanted.prefixes or not wanted.role or not any(line.prefixes for line in folder.tokens()):
         return
     name = wanted.stem.removeprefix("client-")
-    exists = folder.certificate(wanted.stem).exists()
-    again = Command("cert client", name, renew=exists and not wanted.has_new_id, new_id=wanted.has_new_id)
-    replaced = folder.lines_of(wanted.stem) if exists else []
+    is_issued = exists(folder.certificate(wanted.stem))
+    again = Command("cert client", name, renew=is_issued and not wanted.has_new_id, new_id=wanted.has_new_id)
+    replaced = folder.lines_of(wanted.stem) if is_issued else []
     check_stays_limited(folder, name, wanted.role, lambda kept: again.with_options(role=kept), replaced)
 
 
@@ -360,7 +361,7 @@ class _Earlier(NamedTuple):
 
 
 def _earlier(folder: CertificateFolder, stem: str) -> _Earlier:
-    if not folder.certificate(stem).exists():
+    if not exists(folder.certificate(stem)):
         return _Earlier()
     return _Earlier(
         exists=True, is_revoked=folder.is_revoked(stem), admitted_names=[line.host for line in folder.lines_of(stem)]
@@ -469,7 +470,7 @@ def _is_address(text: str) -> bool:
     if "://" in text:
         return True
     looks_like_file = any(mark in text for mark in "/~$") or Path(text).suffix.lower() in _FILE_ENDINGS
-    return not looks_like_file and not Path(text).exists()
+    return not looks_like_file and not exists(Path(text))
 
 
 def _show_node(session: Session, text: str, authority: Path) -> None:
@@ -477,7 +478,7 @@ def _show_node(session: Session, text: str, authority: Path) -> None:
     after_scheme = text.partition("://")[2]  # empty if no scheme was typed
     url = endpoint_url(after_scheme or with_port(text), "URL", "https")
     settings = session.settings
-    trusted = settings.cacert or (authority if authority.exists() else None)
+    trusted = settings.cacert or (authority if exists(authority) else None)
     about, distrust = inspect(url, Tls(trusted, settings.cert, settings.key), settings.request_timeout_s)
     data = {"url": url, **_data(about), "trusted": distrust is None, "distrust": distrust}
     verdict = "yes" if distrust is None else f"no: {distrust}"

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from raft_engine.common.system.paths import exists
 from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.commands.completers import complete_contexts
 from raftctl.commands.options import ContextArgument, argument, option
@@ -314,7 +315,7 @@ def remove(session: Session, name: ContextArgument) -> None:
 def show_path(session: Session) -> None:
     """Print the path of the configuration file."""
     path = config_path()
-    session.output.show("config-path", {"path": str(path), "exists": path.exists()}, [str(path)], names=[path])
+    session.output.show("config-path", {"path": str(path), "exists": exists(path)}, [str(path)], names=[path])
 
 
 def view(session: Session) -> None:

@@ -25,6 +25,7 @@ import typer
 from raft_engine.common.certificates import utc
 from raft_engine.common.installer.clients import revoked_in
 from raft_engine.common.settings.token_lines import ROLES, TokenLine, owner_of, shown_prefixes, tag_of
+from raft_engine.common.system.paths import exists, is_file
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
 from raftctl.advice import NAME, Advice, Command
@@ -88,7 +89,7 @@ def create(
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     folder = folder_at(session, directory, may_be_absent=True)
     # Without a certificate directory, only the token is written, and the user adds its line on the nodes.
-    updates_tokens_file = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
+    updates_tokens_file = directory is not None or exists(folder.tokens_file) or exists(folder.certificate("ca"))
     is_piped = str(to) == "-"
     if is_piped and sys.stdout.isatty():
         raise usage("--to - would print the token on a terminal", "name a file, or use a pipe")
@@ -96,7 +97,7 @@ def create(
     # The token and its line are written together, or not at all. In a dry run, `folder` only makes its checks.
     with folder.together() if updates_tokens_file else nullcontext():
         if updates_tokens_file and not prefix:
-            target = _free_name(path, name) if not is_piped and path.exists() else to
+            target = _free_name(path, name) if not is_piped and exists(path) else to
             check_stays_limited(folder, name, role, lambda kept: Command("token create", kept, name, to=target))
         if not is_piped:
             again = Command("token create", role, name, to=_free_name(path, name), dir=directory, prefix=prefix)
@@ -135,7 +136,7 @@ def _tell_how_to_deliver(session: Session, folder: CertificateFolder, line: Toke
 def _free_name(path: Path, owner: str) -> Path:
     """Return the first of OWNER-2.token, OWNER-3.token and so on that does not exist next to `path`."""
     numbered = (path.with_name(f"{owner}-{number}.token") for number in itertools.count(2))
-    return next(one for one in numbered if not one.exists())
+    return next(one for one in numbered if not exists(one))
 
 
 def _show_token(session: Session, line: TokenLine, path: Path) -> None:
@@ -182,7 +183,7 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     nodes' current tokens file. Expiry dates are shown only for certificates in certs/.
     """
     names_cluster = session.flags.context or session.flags.endpoint
-    if directory is None and (names_cluster or not Path(FOLDER, TOKENS_FILE).exists()):
+    if directory is None and (names_cluster or not exists(Path(FOLDER, TOKENS_FILE))):
         _list_from_nodes(session)
     else:
         _list_from_file(session, folder_at(session, directory))
@@ -455,6 +456,6 @@ def _with_secret_hidden(name: str, lines: Sequence[TokenLine]) -> str:
 def _file_content_or_word(word: str) -> str:
     """Return the text of the file that `word` names, or the word itself if it names no readable file."""
     with suppress(CtlError, OSError):
-        if Path(word).is_file():
+        if is_file(Path(word)):
             return read_text(word).strip()
     return word

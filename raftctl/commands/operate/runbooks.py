@@ -91,7 +91,7 @@ def _find(file: str) -> Path:
         places.append(_directory() / f"{file}.toml")
     if file.startswith("examples/"):  # the example in the help also works outside a clone
         places.append(Path(sysconfig.get_path("data"), "share/raftctl", file))
-    return next(filter(os.path.exists, places), typed)  # Path.exists raises an error for a name that is too long
+    return next(filter(os.path.exists, places), typed)  # also for a name that is too long
 
 
 def _load(session: Session, file: str) -> tuple[Path, str, RunbookFile]:

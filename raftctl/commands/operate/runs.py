@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
 
+from raft_engine.common.system.paths import is_directory
 from raftctl.advice import Labelled
 from raftctl.commands.options import argument, option
 from raftctl.config.file import read_config
@@ -51,7 +52,7 @@ _SETTLE_S: Final = 60.0
 def run_id_completions(incomplete: str) -> list[str]:
     """Return ids of journalled runs."""
     folder = runs_path()
-    names = [path.stem for path in folder.glob("*.jsonl")] if folder.is_dir() else []
+    names = [path.stem for path in folder.glob("*.jsonl")] if is_directory(folder) else []
     return sorted((name for name in names if name.startswith(incomplete)), reverse=True)
 
 

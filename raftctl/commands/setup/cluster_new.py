@@ -39,6 +39,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from raft_engine.common.net.hosts import is_domain
+from raft_engine.common.system.paths import exists
 from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.history import departures
@@ -101,7 +102,7 @@ def new(
     wanted_admin = wanted_client(admin, days, "admin")
     check_distinct(machines)
     folder = folder_at(session, directory, new=name)
-    if folder.certificate("ca").exists() and folder.domain != name.lower():
+    if exists(folder.certificate("ca")) and folder.domain != name.lower():
         raise _other_cluster_error(folder, wanted_admin)
     _write_machines(session, folder, name, machines, wanted_admin)
 
@@ -188,7 +189,7 @@ def _plan_changes(
 
 def _write_machines(session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted) -> None:
     """Bring the directories and the context in line with the `typed` machines, and show the result."""
-    creates_ca = not folder.certificate("ca").exists()
+    creates_ca = not exists(folder.certificate("ca"))
     earlier_context = read_config().current_context
     # The block only collects files. At its end, the callbacks in `before_writing_files` run, and the files are written.
     with folder.together() as before_writing_files:
@@ -221,7 +222,7 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
 def _needs_admin(folder: CertificateFolder, admin: Wanted, *, is_new_cluster: bool) -> bool:
     if not has_admin(folder.tokens()):
         return True
-    return is_new_cluster and not folder.certificate(admin.stem).exists()
+    return is_new_cluster and not exists(folder.certificate(admin.stem))
 
 
 def _warn_of_variable(session: Session) -> None:
@@ -300,7 +301,7 @@ def _ask_nodes(
         flags = Flags(context=context)
     else:
         certificate = folder.certificate(admin.stem)
-        flags = Flags(endpoint=urls, cacert=folder.certificate("ca"), cert=certificate if certificate.exists() else None)
+        flags = Flags(endpoint=urls, cacert=folder.certificate("ca"), cert=certificate if exists(certificate) else None)
     flags = flags.but(engine=Engine.RAFT, request_timeout=_ANSWER_WITHIN, dry_run=True, quiet=True)
     with closing(Session(flags)) as asking:
         try:

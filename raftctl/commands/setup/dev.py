@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Final
 
+from raft_engine.common.system.paths import exists
 from raftctl.advice import Advice, Command
 from raftctl.checks.health import Condition, health_of
 from raftctl.client.cluster_identity import ClusterIdentity
@@ -58,7 +59,7 @@ def up(
     dry_run = session.flags.dry_run
     # Without the lock, two commands could both create the cluster, or each find the ports in use by the other.
     with exclusive(path, dry_run=dry_run):
-        is_new = not (path / "sandbox.json").exists()
+        is_new = not exists(path / "sandbox.json")
         if is_new:
             sandbox = Sandbox.create(path, nodes or 3, base_port, tls=tls, served_class=state_machine, dry_run=dry_run)
         else:

@@ -17,6 +17,7 @@ from raft_engine.common.installer.clients import decommissioned_in, with_decommi
 from raft_engine.common.installer.differences import version_order
 from raft_engine.common.installer.machine import Report, Request
 from raft_engine.common.settings.node_toml import parse_node_toml
+from raft_engine.common.system.paths import is_directory
 from raftctl.actions.reports.inventory import Inventory
 from raftctl.client.parallel import ParallelCalls
 from raftctl.config.endpoint_url import host_and_port
@@ -78,7 +79,7 @@ class Package(NamedTuple):
 
 def read_package(path: Path) -> Package:
     """Return a wheel, or the wheels in a directory. Of several versions of raftctl, only the latest counts."""
-    files = sorted(path.glob("*.whl")) if path.is_dir() else [path]
+    files = sorted(path.glob("*.whl")) if is_directory(path) else [path]
     raftctl_versions = {file: match["version"] for file in files if (match := re.fullmatch(_RAFTCTL_WHEEL, file.name))}
     if not raftctl_versions:
         hint = "to build the wheels, run in a clone: pip wheel --wheel-dir wheels ."

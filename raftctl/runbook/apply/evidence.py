@@ -7,6 +7,7 @@ from contextlib import closing
 from raft_engine.common.certificates import utc
 from raft_engine.common.installer.machine import Report
 from raft_engine.common.settings.token_lines import tag_of
+from raft_engine.common.system.paths import exists
 from raftctl.cluster.models import NodeSettings, NodeStatus
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
@@ -112,7 +113,7 @@ def _uses_certificates(status: NodeStatus, folder: CertificateFolder, node: int)
     Certificates are compared by their subjects and their periods of validity.
     """
     path = folder.certificate(f"node-{node}")
-    node_certificate = certificates_in(path)[:1] if path.exists() else ()
+    node_certificate = certificates_in(path)[:1] if exists(path) else ()
     authorities = certificates_in(folder.certificate("ca"))
     in_folder = {(one.subject, utc(one.not_before), utc(one.not_after)) for one in (*authorities, *node_certificate)}
     if status.tls is None:

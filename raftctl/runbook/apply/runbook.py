@@ -27,6 +27,7 @@ from raft_engine.common.installer.settings import differing
 from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.run_record import RunProgress
 from raft_engine.common.settings.service_layout import SERVICE
+from raft_engine.common.system.paths import exists
 from raftctl.actions.action import WAIT_S
 from raftctl.actions.recovery.new_cluster import init_rule, replaced_clusters
 from raftctl.actions.reports.inventory import Inventory, is_in_context, take_inventory
@@ -201,7 +202,7 @@ class Apply(Runbook):
             return True
         if replaced_clusters(session, {node: Address(management=url) for node, url in urls.items()}):
             return True
-        return any((directory / "data/log").exists() for directory in self._folder.machines.values())
+        return any(exists(directory / "data/log") for directory in self._folder.machines.values())
 
     def _other_run(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> _OtherRun:
         unfinished = current_run(session, observed)

@@ -15,6 +15,7 @@ import math
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.system.paths import exists
 from raftctl.errors import CtlError, ignoring
 from raftctl.runbook.drivers.command import last_lines
 from raftctl.runbook.drivers.remote import Result, run_on
@@ -113,7 +114,7 @@ class Host:
     def runs_raftctl(self) -> bool:
         """Return whether this process runs on the machine."""
         own = Path(_BOOT_ID)
-        return own.exists() and own.read_text("ascii").strip() == self._boot_id()
+        return exists(own) and own.read_text("ascii").strip() == self._boot_id()
 
     def reboot(self, old_boot_id: str) -> None:
         """Request the reboot, and return when the machine has a new boot id.

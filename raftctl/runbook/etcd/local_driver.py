@@ -22,6 +22,7 @@ import msgspec
 lazy import psutil
 
 from raft_engine.common.net.lookups import addresses_of
+from raft_engine.common.system.paths import is_file
 from raftctl.advice import Advice
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import without_secrets
@@ -258,7 +259,7 @@ def _read_process(pid: int) -> MemberProcess:
             words=list(map(os.fsdecode, words)),
             folder=str((proc / "cwd").readlink()),
             variables={os.fsdecode(name): os.fsdecode(value) for name, _, value in variables if name.startswith(b"ETCD_")},
-            log=str(stderr) if stderr.is_file() else None,
+            log=str(stderr) if is_file(stderr) else None,
         )
 
 

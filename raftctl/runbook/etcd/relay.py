@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
+from raft_engine.common.system.paths import is_file
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.runbook.drivers.command import REPORT_LINE, ExitStatusError
 from raftctl.runbook.etcd.script_files import QUESTION, run_answering
@@ -42,7 +43,7 @@ def _run(words: Sequence[str], stdin: Path | None) -> str:
 if __name__ == "__main__":
     redirected = Path("/dev/stdin").resolve()  # each attempt reads the file from its beginning
     try:
-        run_answering(partial(_run, sys.argv[1:]), redirected if redirected.is_file() else None, "that machine")
+        run_answering(partial(_run, sys.argv[1:]), redirected if is_file(redirected) else None, "that machine")
     except CtlError as error:
         sys.exit(error.message)
     except KeyboardInterrupt:

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.system.paths import exists
 from raftctl.actions.etcd.certificates import can_return
 from raftctl.advice import Advice, Hint
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
@@ -398,7 +399,7 @@ def _peer_urls(members: Iterable[Member]) -> list[str]:
 
 def _has_space(needed: int) -> Finding:
     """Return the rule `space` for the directory of the journals, or for its nearest parent if it does not exist yet."""
-    folder = next(path for path in (runs_path(), *runs_path().absolute().parents) if path.exists())
+    folder = next(path for path in (runs_path(), *runs_path().absolute().parents) if exists(path))
     free = shutil.disk_usage(folder).free
     measured = f"{human_bytes(free)} free"
     hint = f"free some space in {folder}, or set RAFTCTL_STATE to another directory"
