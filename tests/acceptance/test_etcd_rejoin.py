@@ -207,7 +207,7 @@ def _members_known_to(peer: str) -> int:
     other.
     """
     try:
-        return len(httpx.get(f"{peer}/members").json())
+        return len(httpx.get(f"{peer}/members").json() or [])  # null before the first member
     except httpx.TransportError:
         return 0
 
