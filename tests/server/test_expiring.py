@@ -70,6 +70,9 @@ class TimedCluster(Cluster):
         await self.settle()
         leader = self.nodes[self.leader()].raft
         await until(lambda: leader.node_id == to or leader.metrics().replication[to].lag == 0)
+        # A request for a vote is dropped while the target still dials, and no timeout here would repeat it.
+        others = {node.member.me for number, node in self.nodes.items() if number != to}
+        await until(lambda: others <= self.nodes[to].member._connected_peers())
         await leader.trigger.transfer_leader(to, wait_s=30)
         await until(lambda: {node.raft.current_leader for node in self.nodes.values()} == {to})
         await self.settle()
