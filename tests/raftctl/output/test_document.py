@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from raftctl.output import document
 from raftctl.output.document import as_lines, as_text
+from tests.properties import examples
 
 TEXTS = st.text(st.sampled_from('a"\\/\0\b\n\x1b\x7f\x9b\xe9\u2028\u202e\ufeff\udc80\U0001f600'), max_size=4)
 VALUES = st.recursive(
@@ -27,7 +28,7 @@ def test_control_characters_that_json_allows_are_escaped(code):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
-@settings(derandomize=True, max_examples=100)
+@settings(max_examples=examples(400))
 @given(value=VALUES)
 def test_the_text_is_that_of_the_standard_library(encoding, value):
     def wanted(indent):
