@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import json
 import os
 import re
 import subprocess
@@ -45,26 +46,21 @@ class Shops:
     def stop(self, node):
         self.running.pop(node).communicate(timeout=60)
 
-    def assert_equal_digests(self):
+    def raftctl(self, *words):
         endpoints = ",".join(f"http://127.0.0.1:{port}" for port in self.ports[1::2])
+        own_files = {"RAFTCTL_CONFIG": str(self.directory / "config"), "RAFTCTL_STATE": str(self.directory / "state")}
+        options = ["-e", endpoints, "--request-timeout", "30s", "--timeout", "120s", "-o", "json"]
+        command = [sys.executable, "-m", "raftctl", *words, *options]
+        done = subprocess.run(
+            command, cwd=ROOT, env={**os.environ, **own_files}, capture_output=True, text=True, check=False
+        )
+        assert 0 == done.returncode, done.stdout + done.stderr
+        return json.loads(done.stdout)["data"]
+
+    def assert_equal_digests(self):
         for node in self.running:
             self.ask(node, "raft.read(id)")
-        own_files = {"RAFTCTL_CONFIG": str(self.directory / "config"), "RAFTCTL_STATE": str(self.directory / "state")}
-        words = [
-            sys.executable,
-            "-m",
-            "raftctl",
-            "verify",
-            "digest",
-            "-e",
-            endpoints,
-            "--request-timeout",
-            "30s",
-            "--timeout",
-            "120s",
-        ]
-        done = subprocess.run(words, cwd=ROOT, env={**os.environ, **own_files}, capture_output=True, text=True, check=False)
-        assert 0 == done.returncode, done.stdout + done.stderr
+        assert self.raftctl("verify", "digest")["equal"]
 
 
 @pytest.fixture
@@ -115,7 +111,7 @@ print(shop.set("tags").items())
 """
 
 
-def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_shops, tmp_path):
+def test_the_last_release_is_upgraded_comes_back_and_is_upgraded_for_good(make_shops, tmp_path):
     released, shops = source_of(RELEASED[LAST_RELEASE], tmp_path), make_shops("Shop", 3)
 
     def let_clients_call(node):
@@ -129,7 +125,7 @@ def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_shops, tm
         shops.start(node, released)
     assert LAST_RELEASE == shops.ask(1, VERSION)
     sums = []
-    for source in (ROOT, released):
+    for source in (ROOT, released, ROOT):
         for node, writer in ((1, 2), (2, 3), (3, 1)):
             assert shops.ask(node, SNAPSHOT)
             shops.ask(writer, "(load := Load(shop)).start()")
@@ -138,6 +134,12 @@ def test_the_last_release_is_upgraded_node_by_node_and_comes_back(make_shops, tm
             let_clients_call(node)
             sums += shops.ask(writer, "load.end()")
         shops.assert_equal_digests()
+        assert [[]] * 3 == [node["status"]["alarms"] for node in shops.raftctl("nodes")["nodes"]]
+    shops.ask(1, "(load := Load(shop)).start()")
+    assert shops.raftctl("finish-upgrade", "--yes", "--confirm", "raft")["changed"]
+    sums += shops.ask(1, "load.end()")
+    shops.stop(3)
+    shops.start(3, ROOT)
     assert [*range(1, len(sums) + 1)] == sums
     assert len(sums) == shops.ask(3, "shop.counter('hits').value()")
 
