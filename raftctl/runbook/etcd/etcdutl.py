@@ -23,7 +23,7 @@ from raftctl.runbook.drivers.interface import Poll
 
 _LIMIT_S: Final = 3600.0
 TO_GET_ETCDUTL: Final = Advice(
-    "take etcdutl from the release archive or image of the members' version of etcd",
+    "take etcdutl from the latest release archive or image of the members' minor version, or of 3.5 for etcd 3.4",
     "put it on PATH, or name it with --etcdutl FILE",
 )
 

@@ -26,6 +26,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.commands.backups import etcd_restore
 from raftctl.config.reading import parse_toml
 from raftctl.errors import CtlError
+from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL
 from raftctl.runbook.etcd.restore import EtcdRestore
 from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams, EtcdRestoreState
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, static_pod
@@ -124,6 +125,11 @@ def test_a_version_that_cannot_bump_says_what_happens():
     assert (bumped.verdict, bumped.overridable) == ("fail", True)
     assert "keys that no longer exist" in bumped.measured
     assert (fits.verdict, fits.measured.endswith("members: unknown")) == ("warn", True)
+
+
+def test_the_hint_for_etcd_3_4_names_an_etcdutl_that_can_bump():
+    _fits, bumped = etcdutl_rules(NOBODY, "3.4.23", bumps=False, hint=TO_GET_ETCDUTL)
+    assert "3.5" in str(bumped.hint)
 
 
 def test_only_the_member_of_the_manifest_is_on_this_machine(tmp_path):
