@@ -252,7 +252,7 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     yield from doctor_cluster_rules.RULES["quorum"](facts)
     if facts.now.nodes and all(node.may_be_down for node in facts.now.nodes):
         evidence = "no member answers (a member that was started without a quorum answers only once there is a quorum)"
-        yield Diagnosis(Severity.BAD, evidence, FROM_A_DATABASE)
+        yield Diagnosis(Severity.BAD, evidence, Advice("check the scheme, host and port of each endpoint", FROM_A_DATABASE))
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -36,6 +36,11 @@ def diagnoses(observed, **facts):
     return examine(DoctorInput(before=observed, now=observed, **facts)).found
 
 
+def test_the_endpoints_are_questioned_before_the_data_if_no_member_answers():
+    fixes = {one.rule: str(one.fix) for one in diagnoses(observe(Replies({}), "m1"))}
+    assert fixes["quorum"].index("endpoint") < fixes["quorum"].index("backup restore")
+
+
 def test_the_remedy_of_a_full_database_of_etcd_names_the_latest_revision():
     etcd = EtcdStatus(name="m1", revision=24985, size_bytes=95, quota_bytes=100)
     alarm = Alarm(code="nospace", detail="the quota is used up", node=1)
