@@ -17,6 +17,8 @@ Compiled modules follow these rules:
   less helpful.
 - `raise … from` loses its cause in compiled code. So the module that attributes an exception to the
   state machine is not compiled.
+- Nothing awaits or uses `yield from`. mypyc passes a cancellation on with a deprecated form of `throw`, so the
+  cancellation turns into another exception in a program that makes warnings errors.
 """
 
 from __future__ import annotations

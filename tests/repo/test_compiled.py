@@ -4,6 +4,7 @@ it is asked for?
 
 from __future__ import annotations
 
+import ast
 import importlib.util
 import re
 import sys
@@ -48,6 +49,15 @@ def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
 @pytest.mark.parametrize("pattern", [*SETUP.COMPILED, *sorted(SETUP.NOT_COMPILED)])
 def test_a_name_in_the_list_of_compiled_modules_is_one(pattern: str):
     assert list(ROOT.glob(pattern)) != []
+
+
+def test_no_compiled_module_awaits():
+    compiled = {path for pattern in SETUP.COMPILED for path in ROOT.glob(pattern)} - {
+        ROOT / name for name in SETUP.NOT_COMPILED
+    }
+    delegating = ast.Await | ast.AsyncWith | ast.AsyncFor | ast.YieldFrom
+    nodes = [(path.name, node) for path in compiled for node in ast.walk(ast.parse(path.read_text("utf-8")))]
+    assert [(name, node.lineno) for name, node in nodes if isinstance(node, delegating)] == []
 
 
 def test_every_package_with_a_compiled_module_is_tested_by_compiled_quick():

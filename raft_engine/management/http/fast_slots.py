@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
@@ -11,6 +12,7 @@ from raft_engine.common.certificates import Certificate
 from raft_engine.management.authentication import Trust
 from raft_engine.management.http.fast_replies import Replies
 from raft_engine.management.http.fast_requests import LEASE, LINEARIZABLE, STALE, Request
+from raft_engine.management.http.waiting import wait_in_task
 from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
 from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.problems import ProblemError, as_problem, left_unanswered, refusal_problem
@@ -20,7 +22,6 @@ from raft_engine.management.protocol.request_response import (
 from raft_engine.management.request_state import STATE_KEY, RequestState
 from raft_engine.management.routes.kv_replies import check_has_data, refused_read, write_timed_out
 from raft_engine.management.write_routing import FORWARD, route_write
-from raft_engine.store_access.admission import Admission
 from raft_engine.store_access.forwarded_keys import KeyForwarder, needs_leader
 from raft_engine.store_access.store_reads import check_can_apply, prefetch
 from raft_engine.types.ids import Ticket
@@ -149,7 +150,7 @@ class Slot:
                 ticket = raft.submit_write(data, self.on_write_outcome)
             self.ticket = ticket
         except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(self.replies.encode_not_accepted(self.method, error))
+            self._on_not_accepted(error)
 
     def _begin_task(self, step: int, data: bytes) -> None:
         """Begin a write that has to wait for the leader or for its admission."""
@@ -158,11 +159,12 @@ class Slot:
         raft = context.raft()  # raises if the engine has failed, which must not forward either
         if step == FORWARD:
             assert node.forwarder is not None
-            self.task = asyncio.create_task(self._forward(node.forwarder, data))
+            self._forward(node.forwarder, data)
         else:
             assert node.admission is not None
             check_can_apply(raft, node.store, data)
-            self.task = asyncio.create_task(self._write_if_admitted(raft, node.admission, data))
+            admit = partial(node.admission.admit, data, self.timeout_s)
+            self.task = wait_in_task(admit, partial(self._on_admission, raft, data), self._on_not_accepted)
 
     def _read_stale(self) -> None:
         context = self.replies.context
@@ -200,41 +202,44 @@ class Slot:
         assert forwarder is not None
         not_refused = [slot for slot in slots if slot.refusal is None]
         if not not_refused:
-            self.task = asyncio.create_task(self._forward(forwarder, self.forwardable_write))
+            self._forward(forwarder, self.forwardable_write)
         elif any(slot.reply is not None for slot in not_refused):
             self.reply = self.replies.encode_problem(self.method, refusal_problem(self.refusal))
 
-    async def _write_if_admitted(self, raft: Raft, admission: Admission, data: bytes) -> None:
+    def _on_admission(self, raft: Raft, data: bytes, answer: WriteOutcome | Refusal | None) -> None:
+        self.task = None  # `time_out` applies again
         try:
-            answer = await admission.admit(data, self.timeout_s)
-            self.task = None  # `time_out` applies again
             if answer is None:
                 check_can_apply(raft, self.replies.context.node.store, data)
                 self.ticket = raft.submit_write(data, self.on_write_outcome)
             else:
                 self.on_write_outcome(answer)
         except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(self.replies.encode_not_accepted(self.method, error))
+            self._on_not_accepted(error)
 
-    async def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
-        replies = self.replies
-        try:
-            outcome = await forwarder.outcome_of(data, self.deadline - replies.now())
-        except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(replies.encode_problem(self.method, as_problem(error)))
-            return
+    def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
+        forward = partial(forwarder.outcome_of, data, self.deadline - self.replies.now())
+        self.task = wait_in_task(forward, self._on_forwarded, self._on_forwarding_failed)
+
+    def _on_forwarded(self, outcome: WriteOutcome | Refusal | None) -> None:
         if isinstance(outcome, WriteOutcome):
             self.on_write_outcome(outcome)
         else:
             problem = write_timed_out(self.timeout_s) if outcome is None else refusal_problem(outcome)
-            self._reply(replies.encode_problem(self.method, problem))
+            self._reply(self.replies.encode_problem(self.method, problem))
+
+    def _on_forwarding_failed(self, error: Exception) -> None:
+        self._reply(self.replies.encode_problem(self.method, as_problem(error)))
+
+    def _on_not_accepted(self, error: Exception) -> None:
+        self._reply(self.replies.encode_not_accepted(self.method, error))
 
     def on_read_outcome(self, outcome: Outcome) -> None:
         """Read the key if the engine has allowed the read. Otherwise repeat the read, or reply with the refusal."""
         if not isinstance(outcome, ReadOutcome):
             assert isinstance(outcome, Refusal), outcome
             if self.request.query.consistency == LINEARIZABLE and is_interrupted(outcome):
-                self.task = asyncio.create_task(self._repeat_read())
+                self._repeat_read()
             else:
                 self._reply(self.replies.encode_problem("GET", refused_read(self.replies.context.node, outcome)))
             return
@@ -245,17 +250,15 @@ class Slot:
         self.reply = self.replies.encode_read_reply(self.key, self.is_next)
         self.on_reply()
 
-    async def _repeat_read(self) -> None:
-        replies = self.replies
+    def _repeat_read(self) -> None:
         assert self.raft is not None, "an engine has refused the read"
-        try:
-            outcome = await repeat_read(self.raft, self.deadline - replies.now())
-        except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(replies.encode_not_accepted("GET", error))
-            return
+        repeat = partial(repeat_read, self.raft, self.deadline - self.replies.now())
+        self.task = wait_in_task(repeat, self._on_repeated, self._on_not_accepted)
+
+    def _on_repeated(self, outcome: Outcome | None) -> None:
         self.task = None  # `time_out` applies again, in case the value has to come from a disk that hangs
         if outcome is None:
-            self._reply(replies.encode_problem("GET", read_timed_out(self.timeout_s)))
+            self._reply(self.replies.encode_problem("GET", read_timed_out(self.timeout_s)))
         else:
             self.on_read_outcome(outcome)
 
