@@ -56,6 +56,7 @@ EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
     "own-secrets": installations.own_secrets,
     "platform": platform.platform,
     "own-label": rollouts.own_label,
+    "finish-upgrade": rollouts.finish_upgrade,
     "last-chart": rollouts.last_chart,
     "older-chart": rollouts.older_chart,
     "helm-template": manifests.helm_template,

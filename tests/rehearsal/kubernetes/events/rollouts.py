@@ -9,8 +9,8 @@ from typing import Final
 from raft_engine import __version__
 from tests.acceptance.releases import LAST_RELEASE
 from tests.rehearsal.kubernetes import images
-from tests.rehearsal.kubernetes.events import steps
-from tests.rehearsal.kubernetes.lab import Lab, shown
+from tests.rehearsal.kubernetes.events import everyday, steps
+from tests.rehearsal.kubernetes.lab import RAFTCTL, Lab, shown
 from tests.rehearsal.programs import require, wait_until
 
 TOO_MUCH_MEMORY: Final = "resources.requests.memory=900Ti"
@@ -75,18 +75,41 @@ def own_label(lab: Lab) -> str:
     upgrade = f"{steps.UPGRADE} --set image={images.NEW} --wait"
     require("repeat this upgrade" in lab.operator.type(upgrade), "the notes do not name the next step")
     require_selectors("app")
+    _require_healthy(lab, __version__)
     before = steps.pods(lab)
     lab.operator.type(upgrade)
     require_selectors("app", "raft-engine/node-of")
     require(steps.pods(lab) == before, "the second upgrade has restarted a pod")
     lab.follow("End a halted rollout", {"REVISION": 1})
     require_selectors("app")
-    require(steps.images_of_pods(lab) == {images.RELEASED}, "a pod has not been rolled back")
+    _require_healthy(lab, LAST_RELEASE)
     steps.require_refusal(lab, "helm rollback raft 3", "raft-engine/node-of")
     lab.follow("After a refused rollback")
     require_selectors("app")
     lab.operator.type(upgrade)
     return f"selected by the label only while every pod had it, from {LAST_RELEASE} and back"
+
+
+def finish_upgrade(lab: Lab) -> str:
+    """Take the changelog's remaining steps on the cluster of `own_label`, which has gone back and been upgraded again."""
+    _require_healthy(lab, __version__)
+    before = steps.pods(lab)
+    lab.operator.type(f"{steps.UPGRADE} --wait")
+    everyday.certificates(lab)
+    findings = lab.raftctl("doctor", code=10)["findings"]
+    require("upgrade-finished" in {one["rule"] for one in findings}, "doctor does not ask for the last step")
+    (finish,) = shown("Finish", {"raftctl": RAFTCTL})
+    require(lab.operator.data(f"{finish} --yes --confirm orders")["changed"], "the last step has changed nothing")
+    lab.raftctl("doctor")
+    require(lab.raftctl("verify digest")["equal"], "the nodes differ")
+    require(steps.pods(lab) == before, "a step after the upgrade has restarted a pod")
+    return "renewed the certificates and took the last step, without a restart"
+
+
+def _require_healthy(lab: Lab, version: str) -> None:
+    lab.operator.type(f"{RAFTCTL} health --wait --timeout 4m")
+    found = [(status["version"], status["alarms"]) for status in steps.statuses(lab).values()]
+    require(found == [(version, [])] * 3, f"not all nodes run {version} without an alarm: {found}")
 
 
 def _install_last_chart(lab: Lab) -> None:
@@ -104,8 +127,7 @@ def last_chart(lab: Lab) -> str:
         lab.follow("End a halted rollout", {"REVISION": 1})
     lab.follow("Change settings, or upgrade", steps.NEXT_IMAGE)
     steps.wait_for_setup(lab)
-    versions = [status["version"] for status in steps.statuses(lab).values()]
-    require(versions == [__version__] * 3, f"the nodes run {versions}")
+    _require_healthy(lab, __version__)
     require(steps.identity(lab) == before, "the cluster or a secret was replaced")
     return f"took a halted upgrade from {LAST_RELEASE} back, and then upgraded"
 
@@ -122,8 +144,7 @@ def older_chart(lab: Lab) -> str:
         require(not steps.pods(lab), "an old pod still runs")
         lab.operator.type(upgrading)
     steps.wait_for_setup(lab)
-    versions = [status["version"] for status in steps.statuses(lab).values()]
-    require(versions == [__version__] * 3, f"the nodes run {versions}")
+    _require_healthy(lab, __version__)
     require(steps.identity(lab) == before, "the cluster or a secret was replaced")
     return f"refused a rollout over {images.OLDER_RELEASE}, and started on its volumes"
 
