@@ -261,17 +261,19 @@ class EarlyCopyStatus(msgspec.Struct, frozen=True):
 
 
 class SetAside(msgspec.Struct, frozen=True, kw_only=True):
-    """The attributes of a replicated class whose changes are discarded, because a version of the class lacks them.
+    """What an unfinished deploy of a replicated class holds back.
 
     Attributes:
-        attributes: Their names.
-        lacking: The members whose version lacks one of them. These members may be down.
-        prepared: Whether the version that was given to `prepare_deploy` lacks one of them.
-        detail: The attributes and the cause, as a sentence.
+        attributes: The attributes whose changes are discarded, because a version of the class lacks them.
+        paused: The commands that are refused, because a version lacks them or has other code for them.
+        lacking: The members whose version lacks one of the attributes. These members may be down.
+        prepared: Whether the version that was given to `prepare_deploy` is a cause.
+        detail: The effects, as a sentence.
         hint: How to end this state.
     """
 
     attributes: tuple[str, ...] = ()
+    paused: tuple[str, ...] = ()
     lacking: tuple[int, ...] = ()
     prepared: bool = False
     detail: str = ""
@@ -311,8 +313,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         excluded: The code of the alarm that excludes this node from every quorum, or null.
         snapshot_is_point: Whether the newest snapshot is a checkpoint snapshot.
         application: The version of the application's state machine. The key-value store omits this field.
-        set_aside: The attributes of a replicated class whose changes are discarded during a deploy. Without
-            such attributes, the field is omitted.
+        set_aside: The discarded attributes and paused commands of a replicated class during a deploy. Without
+            any, the field is omitted.
         log_bytes: The size of the log's segment files. A stopped engine has this field only with `full_disk`.
         deployment: How the node is run, so that a client can print commands that fit its machine.
         waiting_ms: How long the leader has been waiting for each member to store an entry. For the leader

@@ -154,7 +154,7 @@ class NodeControl(Protocol):
 
     @property
     def set_aside(self) -> SetAside | None:
-        """The attributes that some version of a replicated class lacks during a deploy. Changes to them are discarded."""
+        """What an unfinished deploy of a replicated class holds back."""
 
     @property
     def program(self) -> str:

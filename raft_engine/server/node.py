@@ -135,7 +135,7 @@ class Host(ABC):
         return None
 
     def set_aside(self) -> SetAside | None:
-        """Return the attributes of a replicated class whose changes are discarded at present."""
+        """Return what an unfinished deploy of a replicated class holds back."""
         return None
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:

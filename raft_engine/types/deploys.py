@@ -11,17 +11,19 @@ ASK_NEEDS: Final = -1
 
 
 class SetAside(msgspec.Struct, frozen=True):
-    """The attributes of a replicated class whose changes are discarded, because a version of the class lacks them.
+    """What an unfinished deploy of a replicated class holds back.
 
     Attributes:
-        attributes: Their names.
-        lacking: The members whose version lacks one of them. These members may be down.
-        prepared: Whether the version that was given to `prepare_deploy` lacks one of them.
-        detail: The attributes and the cause, as a sentence.
+        attributes: The attributes whose changes are discarded, because a version of the class lacks them.
+        paused: The commands that are refused, because a version lacks them or has other code for them.
+        lacking: The members whose version lacks one of the attributes. These members may be down.
+        prepared: Whether the version that was given to `prepare_deploy` is a cause.
+        detail: The effects, as a sentence.
         hint: How to end this state.
     """
 
     attributes: list[str]
+    paused: list[str]
     lacking: list[int]
     prepared: bool
     detail: str

@@ -396,7 +396,7 @@ def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _set_aside(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report the attributes of a replicated class whose changes are discarded during a deploy."""
+    """Report the attributes that a deploy of a replicated class sets aside, and the commands that it pauses."""
     if aside := facts.now.set_aside:
         are_all_up = all(map(facts.now.is_up, facts.now.down))  # the leader may reach a member that raftctl cannot
         ends_with_deploy = are_all_up and not aside.prepared
@@ -412,7 +412,7 @@ def _application_versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     running = {status.node_id: status.application for status in facts.now.of_members if status.application}
     if len({*running.values()}) > 1:
         each = listed([f"node {node} runs {version}" for node, version in sorted(running.items())])
-        hint = "deploy one version on all nodes, unless a deploy is in progress"
+        hint = "deploy one version on all nodes, unless a deploy or an upgrade of raft_engine is in progress"
         yield Diagnosis(Severity.INFO, f"the nodes run different versions of the application: {each}", hint)
 
 

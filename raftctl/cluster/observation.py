@@ -434,7 +434,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def set_aside(self) -> SetAside | None:
-        """The attributes of a replicated class whose changes are discarded during a deploy.
+        """What an unfinished deploy of a replicated class holds back.
 
         Nodes that have a leader are believed first, because a node that is cut off may report a deploy that has ended.
         """

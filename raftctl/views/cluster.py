@@ -364,7 +364,7 @@ def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Pa
             if alarm.hint and first == status.node_id:
                 lines.append(Labelled("  fix: ", workable(observed, advise_on_alarm(observed, status, alarm), run)))
     if aside := observed.set_aside:
-        lines += [printable(f"set aside: {aside.detail}"), Labelled("  fix: ", Advice(printable(aside.hint)))]
+        lines += [printable(f"unfinished deploy: {aside.detail}"), Labelled("  fix: ", Advice(printable(aside.hint)))]
     return lines
 
 

@@ -11,6 +11,7 @@ from raft_engine.recipes.calling.codec import Request
 from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.recipes.versions.admission import entry_for
 from raft_engine.recipes.versions.replaying import may_fail_from_start
+from raft_engine.recipes.versions.set_aside import set_aside
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from raft_engine.types.deploys import Needs
@@ -37,6 +38,34 @@ def test_an_edited_command_pauses_from_the_preparation_until_the_last_member_has
     deploy(cluster, CHARGING, 1)
     app.deposit(3, 100)
     assert [{1: 100, 3: 95}] * 2 == [node.credited for node in cluster.nodes.values()]
+
+
+def reported(cluster):
+    aside = set_aside(cluster.nodes[1].raft_state, cluster.nodes)
+    return aside and (aside.paused, aside.prepared)
+
+
+def test_a_paused_command_is_reported_until_the_deploy_ends_or_is_cancelled():
+    cluster, app = running(FREE)
+    app.deposit(1, 100)
+    prepare_deploy(app, CHARGING.cls)
+    assert (["deposit"], True) == reported(cluster)
+    prepare_deploy(app, None)
+    assert reported(cluster) is None
+    prepare_deploy(app, CHARGING.cls)
+    deploy(cluster, CHARGING, 2)
+    assert (["deposit"], False) == reported(cluster)
+    deploy(cluster, CHARGING, 1)
+    assert reported(cluster) is None
+
+
+def test_a_declared_edit_is_not_reported_as_paused():
+    cluster, app = running(FREE)
+    prepare_deploy(app, PADDED.cls)
+    assert reported(cluster) is None
+    prepare_deploy(app, FLAGGED.cls)
+    deploy(cluster, FLAGGED, 2)
+    assert "deposit" not in reported(cluster)[0]
 
 
 def test_a_node_stops_before_an_entry_of_other_code():

@@ -72,7 +72,7 @@ function troublesOf(cluster, leader) {
   const run = runOf(cluster);
   if (run && !run.running) found.push({ title: "A runbook is unfinished", detail: run.text, hint_steps: [step("", run.command)] });
   const aside = cluster.view.set_aside;
-  if (aside) found.push({ title: "Attributes are set aside", detail: aside.detail, hint_steps: [step(aside.hint)] });
+  if (aside) found.push({ title: "A deploy is unfinished", detail: aside.detail, hint_steps: [step(aside.hint)] });
   for (const [id, member] of Object.entries(cluster.members)) {
     if (isWorkedOn(cluster, id)) continue;
     const [state, className] = stateOf(id, member, leader);

@@ -29,7 +29,7 @@ from raft_engine.recipes.definition.calls import (
 from raft_engine.recipes.definition.program import EXPECTED, Program
 from raft_engine.recipes.stored.state import State
 from raft_engine.recipes.versions.announcing import EXPECTATION, Expectation, entry_of
-from raft_engine.recipes.versions.edits import runs_alike
+from raft_engine.recipes.versions.edits import runs_alike, with_set_aside
 from raft_engine.recipes.versions.removing import check_prepared
 
 PREPARATION: Final = "-prepare_deploy of raft_engine 0.10"
@@ -122,11 +122,11 @@ def _among_other_programs(state: State, call: ExactCall, members: Collection[int
     Raises:
         NotYetSupported: The command is edited, or its effect could be lost.
     """
-    own = state.program
     programs = state.programs.in_force(members)
-    set_aside = sorted({name for program in programs.values() for name in own.hidden_for(program, [call.name])})
-    call = msgspec.structs.replace(call, without=set_aside)
-    if others := [node for node, program in programs.items() if not runs_alike(call, own, program, state.programs)]:
+    call = with_set_aside(call, state.program, programs.values())
+    if others := [
+        node for node, program in programs.items() if not runs_alike(call, state.program, program, state.programs)
+    ]:
         raise NotYetSupported(
             f"{_cause(others)}: the command {call.name} pauses until the deploy has ended, "
             f"because it has other code on {_where(others)}"

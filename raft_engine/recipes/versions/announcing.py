@@ -252,7 +252,7 @@ class Announcer:
         if aside is not None and aside != self._logged_set_aside:
             logger.warning("%s (hint: %s)", aside.detail, aside.hint)
         elif aside is None and self._logged_set_aside is not None:
-            logger.info("no attribute is set aside any longer")
+            logger.info("no attribute is set aside any longer, and no command pauses")
         self._logged_set_aside = aside
 
     async def _write_due_entries(self, raft: ServiceRaft) -> None:

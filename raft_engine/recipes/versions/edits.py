@@ -18,6 +18,7 @@ A program of 0.9.0 has no fingerprints, nor has a command without source text. B
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
@@ -48,6 +49,12 @@ def equivalence(command: str, earlier: Program, later: Program) -> str:
     """Return the value in `raft_equivalent` by which `later` declares that its command has the effect of `earlier`'s."""
     sealed = fingerprint(later, command), sorted(earlier.declared or ()), sorted(later.declared or ()), later.retired
     return f"{fingerprint(earlier, command)}-{hashlib.sha256(msgspec.msgpack.encode(sealed)).hexdigest()[:6]}"
+
+
+def with_set_aside(call: ExactCall, own: Program, programs: Collection[Program]) -> ExactCall:
+    """Return the call with the attributes of `own` that it must not see, because one of the `programs` lacks them."""
+    hidden = {name for program in programs for name in own.hidden_for(program, [call.name])}
+    return msgspec.structs.replace(call, without=sorted(hidden))
 
 
 def runs_alike(call: ExactCall, writer: Program, reader: Program, programs: Programs) -> bool:

@@ -1,4 +1,4 @@
-"""Reports the attributes that admission.py sets aside during a deploy or after `prepare_deploy`.
+"""Reports the attributes that admission.py sets aside, and the commands that it pauses, during a deploy or after `prepare_deploy`.
 
 The report follows the programs in the log, so it includes members that are down. It is not an alarm,
 because an alarm fails `raftctl health`, which would stall rolling deploys.
@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from raft_engine.common.texts.wording import node_list
-from raft_engine.recipes.definition.program import EXPECTED, Program
+from raft_engine.common.texts.wording import listed, node_list
+from raft_engine.recipes.calling.codec import ExactCall
+from raft_engine.recipes.definition.program import EXPECTED, Program, Programs
 from raft_engine.recipes.stored.state import State
+from raft_engine.recipes.versions.edits import runs_alike, with_set_aside
 from raft_engine.types.deploys import SetAside
 
 
@@ -24,35 +26,57 @@ def hidden_from_queries(state: State, members: Collection[int]) -> Collection[st
 
 
 def set_aside(state: State, members: Collection[int]) -> SetAside | None:
-    """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
-    programs = state.programs.in_force(members)
-    owners = [program for node, program in programs.items() if node != EXPECTED]
-    missing_by_node = {node: _lacked_by(program, owners) for node, program in programs.items()}
-    attributes = sorted(set().union(*missing_by_node.values()))
-    if not attributes:
+    """Return the attributes whose changes are discarded and the commands that pause, or None. Any thread may call this."""
+    recorded = state.programs
+    programs = recorded.in_force(members)
+    owners = recorded.running(members).values()
+    missing = {node: _lacked_by(program, owners) for node, program in programs.items()}
+    pausing = {node: _paused_for(program, recorded, members) for node, program in programs.items()}
+    causes = [node for node in programs if missing[node] or pausing[node]]
+    if not causes:
         return None
-    is_prepared = bool(missing_by_node.pop(EXPECTED, None))
-    lacking = [node for node, names in missing_by_node.items() if names]
-    detail, hint = _described(attributes, lacking, is_prepared=is_prepared)
-    return SetAside(attributes, lacking, is_prepared, detail, hint)
+    attributes, paused = (sorted(set().union(*by_node.values())) for by_node in (missing, pausing))
+    lacking = [node for node, names in missing.items() if names and node != EXPECTED]
+    effects = [
+        *([_discarded(attributes, lacking, is_prepared=bool(missing.get(EXPECTED)))] if attributes else []),
+        *([f"calls of {listed(paused)} are refused until the deploy has ended"] if paused else []),
+    ]
+    return SetAside(attributes, paused, lacking, EXPECTED in causes, "; ".join(effects), _remedy(causes))
 
 
-def _described(attributes: list[str], lacking: list[int], *, is_prepared: bool) -> tuple[str, str]:
-    """Return the detail and the hint for attributes that some members lack, or the version given to `prepare_deploy`."""
+def _discarded(attributes: list[str], lacking: list[int], *, is_prepared: bool) -> str:
+    """Describe attributes that some members lack, or the version given to `prepare_deploy`."""
     versions = []
-    remedies = []
     if lacking:
         versions.append(f"the class on {node_list(lacking)}")
-        remedies.append("deploy one version on all members, and remove a member that is gone")
     if is_prepared:
         versions.append("the class given to prepare_deploy")
-        remedies.append("call prepare_deploy(app, None) to cancel the rollback, or take snapshots and roll back")
     subject = f"the attribute {attributes[0]} is" if len(attributes) == 1 else f"the attributes {', '.join(attributes)} are"
-    detail = (
+    return (
         f"{subject} missing from {' and '.join(versions)}, "
         "so commands see the initial value and their changes to it are discarded"
     )
-    return detail, "; ".join(remedies)
+
+
+def _remedy(causes: list[int]) -> str:
+    remedies = []
+    if causes != [EXPECTED]:
+        remedies.append("deploy one version on all members, and remove a member that is gone")
+    if EXPECTED in causes:
+        remedies.append("take snapshots and deploy the prepared class, or call prepare_deploy(app, None) to cancel")
+    return "; ".join(remedies)
+
+
+def _paused_for(other: Program, recorded: Programs, members: Collection[int]) -> set[str]:
+    """Return the commands that some member refuses, because `other` lacks them or has other code for them."""
+    programs = recorded.in_force(members).values()
+    return {
+        command
+        for own in recorded.running(members).values()
+        if own.id != other.id
+        for command in own.commands
+        if not runs_alike(with_set_aside(ExactCall(command, [], b""), own, programs), own, other, recorded)
+    }
 
 
 def _lacked_by(program: Program, owners: Collection[Program]) -> set[str]:
