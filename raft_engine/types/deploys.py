@@ -15,7 +15,7 @@ class SetAside(msgspec.Struct, frozen=True):
 
     Attributes:
         attributes: The attributes whose changes are discarded, because a version of the class lacks them.
-        paused: The commands that are refused, because a version lacks them or has other code for them.
+        paused: The members' commands that are refused, because a version lacks them or has other code for them.
         lacking: The members whose version lacks one of the attributes. These members may be down.
         prepared: Whether the version that was given to `prepare_deploy` is a cause.
         detail: The effects, as a sentence.

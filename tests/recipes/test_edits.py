@@ -65,7 +65,7 @@ def test_a_declared_edit_is_not_reported_as_paused():
     assert reported(cluster) is None
     prepare_deploy(app, FLAGGED.cls)
     deploy(cluster, FLAGGED, 2)
-    assert "deposit" not in reported(cluster)[0]
+    assert (sorted(FLAGGED.program.commands.keys() - FREE.program.commands.keys()), False) == reported(cluster)
 
 
 def test_a_node_stops_before_an_entry_of_other_code():

@@ -182,7 +182,7 @@ def _client_loads(context: Context, page: _Page) -> None:
 def _set_aside(aside: SetAside | None, page: _Page) -> None:
     samples: list[Sample] = []
     if aside is not None:
-        cause = "prepare_deploy" if aside.prepared else "deploy"
+        cause = "deploy" if aside.lacking else "prepare_deploy"
         samples = [({"attribute": name, "cause": cause}, 1) for name in aside.attributes]
     text = "1 for each attribute whose changes are discarded until a `deploy` ends, or a `prepare_deploy` is cancelled."
     page.gauges("raft_attribute_set_aside", text, samples)

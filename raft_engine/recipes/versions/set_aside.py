@@ -1,4 +1,4 @@
-"""Reports the attributes that admission.py sets aside, and the commands that it pauses, during a deploy or after `prepare_deploy`.
+"""Reports the attributes that admission.py sets aside and the commands that it pauses, from `prepare_deploy` on.
 
 The report follows the programs in the log, so it includes members that are down. It is not an alarm,
 because an alarm fails `raftctl health`, which would stall rolling deploys.
@@ -6,6 +6,7 @@ because an alarm fails `raftctl health`, which would stall rolling deploys.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Collection
 
 from raft_engine.common.texts.wording import listed, node_list
@@ -31,7 +32,7 @@ def set_aside(state: State, members: Collection[int]) -> SetAside | None:
     programs = recorded.in_force(members)
     owners = recorded.running(members).values()
     missing = {node: _lacked_by(program, owners) for node, program in programs.items()}
-    pausing = {node: _paused_for(program, recorded, members) for node, program in programs.items()}
+    pausing = _paused_by(programs, recorded)
     causes = [node for node in programs if missing[node] or pausing[node]]
     if not causes:
         return None
@@ -67,16 +68,17 @@ def _remedy(causes: list[int]) -> str:
     return "; ".join(remedies)
 
 
-def _paused_for(other: Program, recorded: Programs, members: Collection[int]) -> set[str]:
-    """Return the commands that some member refuses, because `other` lacks them or has other code for them."""
-    programs = recorded.in_force(members).values()
-    return {
-        command
-        for own in recorded.running(members).values()
-        if own.id != other.id
-        for command in own.commands
-        if not runs_alike(with_set_aside(ExactCall(command, [], b""), own, programs), own, other, recorded)
-    }
+def _paused_by(programs: dict[int, Program], recorded: Programs) -> dict[int, set[str]]:
+    """Return for each of the `programs` the members' commands that pause, because it lacks them or has other code for them."""
+    versions = {program.id: program for program in programs.values()}
+    paused = {version: set[str]() for version in versions}
+    running = {program.id for node, program in programs.items() if node != EXPECTED}
+    for own, other in itertools.permutations(versions.values(), 2):
+        for command in own.commands if own.id in running else ():
+            call = with_set_aside(ExactCall(command, [], b""), own, versions.values())
+            if command not in other.commands or not runs_alike(call, own, other, recorded):
+                paused[other.id].add(command)
+    return {node: paused[program.id] for node, program in programs.items()}
 
 
 def _lacked_by(program: Program, owners: Collection[Program]) -> set[str]:
