@@ -101,6 +101,7 @@ def rehearse() -> None:
     operator.type(f"raftctl -e {PUBLISHED[0]} kv put old kept")
     start(host, operator, images.NEW, ROOT)
     require(operator.type(f"raftctl -e {PUBLISHED[0]} kv get old").strip() == "kept", "the upgrade lost a key")
+    operator.type(f"raftctl -e {PUBLISHED[0]} finish-upgrade --yes --confirm demo")
     print(f"The volumes of {images.RELEASED} work.")
     for raftctl in (
         f"raftctl -e {PUBLISHED[0]}",
