@@ -48,19 +48,21 @@ def stranger(lab: Lab) -> str:
 
 
 def application_token(lab: Lab) -> str:
-    def status() -> str:
-        return lab.operator.type("kubectl exec app -- sh -c " + shlex.quote(request))
+    def statuses() -> set[str]:
+        """Ask every node, because each kubelet delivers the changed secret in its own time."""
+        requests = (shlex.quote(f"{curl} https://raft-{pod}.raft:9101/v1/kv/shop") for pod in range(3))
+        return {lab.operator.type(f"kubectl exec app -- sh -c {request}") for request in requests}
 
-    request = "curl -s -o /dev/null -w %{http_code} --cacert /raft/ca.crt --oauth2-bearer $TOKEN -X PUT -d 1 https://raft-client:9101/v1/kv/shop"
+    curl = "curl -s -o /dev/null -w %{http_code} --cacert /raft/ca.crt --oauth2-bearer $TOKEN -X PUT -d 1"
     create, revoke = shown("Give an application a token", {"-n APP": f"-n {NAMESPACE}"})
     lab.operator.type(create)
     require(lab.get("secret raft-token-shop")["data"].keys() == {"ca.crt", "token"}, "the secret has other files")
     pod = steps.application().replace("raft-client", "raft-token-shop")
     (lab.operator.home / "shop.yaml").write_text(pod)
     lab.operator.type("kubectl create -f shop.yaml && kubectl wait --for=condition=Ready pod/app --timeout=2m")
-    wait_until(lambda: status() == "200", "the token works", pause_s=3)
+    wait_until(lambda: statuses() == {"200"}, "the token works", pause_s=3)
     lab.operator.type(revoke)
-    wait_until(lambda: status() == "401", "the token is refused", pause_s=3)
+    wait_until(lambda: statuses() == {"401"}, "the token is refused", pause_s=3)
     lab.operator.type("kubectl delete pod/app --now")
     return "one command made a token, and one revoked it"
 
