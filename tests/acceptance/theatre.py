@@ -35,27 +35,29 @@ class Theatre(Shared):
         self.in_order.append(booking)
         return booking
 
-    @command
-    def pay(self, seat: str, payment: Payment) -> bool:
-        """Return whether a fee was charged."""
-        self.by_seat[seat].paid = payment
-        self.revenue += self.price
-        if VERSION >= 2:
-            return self._after_payment(seat)
-        return False
-
     @query
     def report(self) -> tuple[list[_RECORD[0]], int]:
         return self.in_order, self.revenue
 
-    if VERSION >= 2:
+    if VERSION == 1:
+
+        @command
+        def pay(self, seat: str, payment: Payment) -> bool:
+            """Return whether a fee was charged."""
+            self.by_seat[seat].paid = payment
+            self.revenue += self.price
+            return False
+
+    else:
         notes: dict[str, str]
         receipts: list[str]
         has_fee: bool
 
-        def _after_payment(self, seat):
+        @command
+        def pay(self, seat: str, payment: Payment) -> bool:
+            self.by_seat[seat].paid = payment
             self.receipts.append(seat)
-            self.revenue += self.has_fee
+            self.revenue += self.price + self.has_fee
             return self.has_fee
 
         @command
