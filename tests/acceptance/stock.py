@@ -22,6 +22,7 @@ class SitedStock(Stock):
     """As on the page, with a query that shows `by_site`."""
 
     backup_kind = "tests.acceptance.stock.Stock"  # `serve` would refuse the data of another class
+    raft_equivalent = {"add": "81e3059d4e7e-c9cbd0"}  # noqa: RUF012 (the line as `check_upgrade` prints it)
     by_site: dict[str, dict[str, int]]
     has_sites: bool
 

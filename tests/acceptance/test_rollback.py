@@ -19,6 +19,10 @@ pytestmark = pytest.mark.full
 YES = "--yes", "--confirm", "demo"
 
 
+def steps_of(heading):
+    return re.findall(r"^\d\. .*(?:\n {3}.*)*", sections("deploys.md")[heading], re.MULTILINE)
+
+
 class Shop:
     """Three members and a fourth machine. Each call of `add` is checked on all members."""
 
@@ -44,7 +48,22 @@ class Shop:
         assert self.apples == self.client(Stock, node).add("apples", 1)
         assert {self.apples} == {self.client(Stock, member).count("apples") for member in self.members if member.alive}
 
+    def follow(self, steps, actions):
+        """Take each step of a list with the action whose words it contains."""
+        for step, (words, action) in zip(steps, actions.items(), strict=True):
+            assert words in step
+            action(step)
+            self.add()
+
     def deploy(self, cls):
+        actions = {
+            "prepare_deploy(": lambda _: prepare_deploy(self.client(Stock), cls),
+            "`raftctl": self.run,
+            "Restart the nodes": lambda _: self.restart(cls),
+        }
+        self.follow(steps_of("Deploy a new version of a class")[1:], actions)
+
+    def restart(self, cls):
         for node in self.members:
             node.terminate()
             self.start(node, cls)
@@ -72,20 +91,12 @@ class Shop:
 
 def test_the_steps_leave_a_cluster_that_can_be_rebuilt_and_upgraded_again(make_cluster):
     shop = Shop(make_cluster)
-    shop.cluster[3].terminate()
     actions = {
-        "member is down": lambda _: shop.start(shop.cluster[3], SitedStock),
         "the clients": lambda _: None,  # `add` has the earlier class already
         "Clear each flag": lambda _: shop.use_sites(is_on=False),
-        "prepare_deploy(stock, OldStock)": lambda _: prepare_deploy(shop.client(SitedStock), Stock),
-        "`raftctl": shop.run,
-        "Restart the nodes": lambda _: shop.deploy(Stock),
+        "steps 2 to 4 of a deploy": lambda _: shop.deploy(Stock),
     }
-    steps = re.findall(r"^\d\. .*(?:\n {3}.*)*", sections("deploys.md")["Roll back"], re.MULTILINE)
-    for step, (words, action) in zip(steps, actions.items(), strict=True):
-        assert words in step
-        action(step)
-        shop.add()
+    shop.follow(steps_of("Roll back"), actions)
     shop.rebuild_and_grow()
     shop.deploy(SitedStock)
     shop.use_sites(is_on=True)
