@@ -217,3 +217,17 @@ async def test_status_metrics_and_log_name_the_attribute_while_the_old_member_is
     assert (["receipts"], [3], []) == (status["set_aside"]["attributes"], status["set_aside"]["lacking"], status["alarms"])
     assert 'raft_attribute_set_aside{attribute="receipts",cause="deploy"} 1' in metrics
     assert "receipts is missing from the class on node 3" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("upgraded", "cause"), [((1, 2, 3), "prepare_deploy"), ((1, 2), "deploy")])
+async def test_the_metric_blames_prepare_deploy_only_if_no_member_lacks_the_attribute(started, upgraded, cause):
+    services = await announced(started, version().Served)
+    await services.stop()
+    await services.start(*upgraded, state_machine=version(*RECEIPTS).Served)
+    for node in reversed(upgraded):
+        await services.rafts[node].state_machine.reserve("1A")
+    await prepare_deploy(services.rafts[1].state_machine, version().Served)
+    async with httpx.AsyncClient(verify=False, trust_env=False, timeout=120) as client:
+        metrics = (await client.get(services.url(1, "/metrics"))).text
+    assert f'raft_attribute_set_aside{{attribute="receipts",cause="{cause}"}} 1' in metrics
