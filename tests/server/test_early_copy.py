@@ -356,7 +356,8 @@ async def test_the_copy_keeps_the_rate_limit_of_snapshots(rebuild, monkeypatch):
     assert (await rebuild.copy())["size_bytes"] == sum(paced)
 
 
-async def test_a_copy_fails_if_the_leader_keeps_no_file_or_stops(rebuild, gate):
+async def test_a_copy_fails_if_the_leader_keeps_no_file_or_stops(rebuild, monkeypatch):
+    monkeypatch.setattr(Pace, "send_when_due", lambda *_: None)  # so that the transfer cannot end first
     rebuild.mark = 1
     await rebuild.begin_copy()
     assert "keeps no file" in (await rebuild.outcome())["error"]
@@ -364,7 +365,6 @@ async def test_a_copy_fails_if_the_leader_keeps_no_file_or_stops(rebuild, gate):
     await rebuild.begin_copy()
     await until(lambda: rebuild.files)
     await rebuild.cluster.stop(rebuild.leader)
-    gate.set()
     assert ((await rebuild.outcome())["state"], rebuild.files) == ("failed", [])
 
 
