@@ -246,7 +246,22 @@ def test_a_later_format_is_not_called_damage(directory):
     (directory / "hard_state").write_bytes(page)
     report = describe(directory)
     assert kinds(report) == [("hard_state", "newer_format")]
-    assert report["next"] == ["install the version that wrote this directory, or a later one"]
+    assert report["next"][0] == "install the version that wrote this directory, or a later one"
+
+
+@pytest.mark.parametrize(
+    ("pattern", "step"), [("snapshots/*.snap", "serve --stopped"), ("identity.json", "empty directory")]
+)
+def test_a_flipped_bit_in_a_version_number_leads_to_the_repair_too(directory, pattern, step):
+    (file,) = directory.glob(pattern)
+    data = bytearray(file.read_bytes())
+    data[data.index(b'"format":') + 9 if file.suffix == ".json" else 9] ^= 4
+    file.write_bytes(data)
+    report = describe(directory)
+    assert "not damaged" not in report["problems"][0]["means"]
+    repair = "\n".join(report["next"]).partition("if no later release has run")[2]
+    assert step in repair
+    assert "raftctl rejoin-node" in repair
 
 
 def test_a_directory_that_others_may_read_is_a_note_as_a_start_takes_that_back(directory):

@@ -49,7 +49,7 @@ MEANS: Final = {
     Kind.LOST_VOTE: "the node has lost its vote: as a voter it could help to elect two leaders in one term",
     Kind.LOST_ENTRIES: "entries that the node acknowledged are lost or altered: as a voter it could help to elect a leader without them",
     Kind.REBUILDABLE: "vote and log are not affected: this part can be rebuilt",
-    Kind.NEWER_FORMAT: "a later release wrote this file, which is not damaged",
+    Kind.NEWER_FORMAT: "a later release wrote this file, unless its version number is damaged",
     Kind.UNREADABLE: "the operating system cannot read the file, so it was not checked",
 }
 _LOST_DATA: Final = "vote and log are not affected, but the data must come from another node: this node has no other copy"
@@ -155,7 +155,13 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
             f"then repeat: {command_line('raft-engine inspect', directory)}",
         ]
     if Kind.NEWER_FORMAT in kinds:
-        return ["install the version that wrote this directory, or a later one"]
+        # A later format may have another checksum, so a damaged version number looks the same.
+        as_damage = [_as_damage(problem) for problem in problems]
+        return [
+            "install the version that wrote this directory, or a later one",
+            "if no later release has run on this directory, the version number is damaged:",
+            *next_steps(as_damage, directory, node_id, membership),
+        ]
     if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE}:
         return [
             f"stop the node, then: {commands.move_state_machine}",
@@ -165,6 +171,12 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     if membership is None or _can_rejoin(node_id, membership):
         return _rejoin_steps(kinds, parts, node, commands, rescue)
     return _steps_without_rejoin(kinds, parts, node, membership, rescue)
+
+
+def _as_damage(problem: Report) -> Report:
+    """Return the problem as it would be reported if its file were damaged instead of too new."""
+    is_too_new = Kind(problem["kind"]) is Kind.NEWER_FORMAT
+    return problem | {"kind": _BY_PART[Part(problem["part"])].value} if is_too_new else problem
 
 
 def _steps_without_rejoin(

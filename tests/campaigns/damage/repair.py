@@ -51,7 +51,7 @@ def inspect(node: Node) -> dict:
 
 def follow_inspect(node: Node, report: dict) -> bool:
     node.cluster.note(f"inspect: {[problem['message'] for problem in report['problems']]}")
-    advice = "\n".join(report["next"])
+    advice = "\n".join(report["next"]).rsplit("if no later release has run", maxsplit=1)[-1]  # none has
     if re.search("new-cluster|recover plan", _ALTERNATIVE.split(advice)[0]):
         raise NoRepairError(f"inspect advises a recovery: {advice}")
     return _follow(node.cluster, node, advice)
