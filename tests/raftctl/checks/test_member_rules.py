@@ -9,6 +9,7 @@ from raftctl.advice import Command
 from raftctl.checks.findings import LockHolder
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.member_rules import (
+    advise_on_alarm,
     check_intact_copy,
     config_settled,
     no_lock,
@@ -17,6 +18,8 @@ from raftctl.checks.member_rules import (
     others_healthy,
     quorum_without_target,
     snapshot_or_log,
+    to_add_again,
+    to_save_last_copy,
     tolerance_left,
     voters_up_without,
 )
@@ -29,7 +32,7 @@ from raftctl.checks.space_rules import (
 )
 from raftctl.text import human_bytes
 from tests.messages import mentions
-from tests.raftctl.fake_cluster import log_id
+from tests.raftctl.fake_cluster import FakeCluster, log_id
 from tests.raftctl.polls import (
     BLANK,
     DAMAGED,
@@ -292,6 +295,59 @@ def test_a_silent_voter_is_named_because_it_may_have_intact_data():
     (found,) = check_intact_copy(poll(learners=1, own={1: DAMAGED, 3: DAMAGED}, silent=[2, 4]), [3])
     assert found.measured == "node 1 has no intact data, and node 2 is not up"
     assert "start node 2, which" in found.hint
+
+
+REMOVED = {"configs": [[1, 2]], "incarnations": {}, "nodes": FakeCluster([1, 2]).nodes[1]["membership"]["nodes"]}
+BOTH_DAMAGED = {1: DAMAGED, 2: DAMAGED}
+
+
+@cases(
+    "observed, node, is_kept",
+    {
+        "a removed node": (poll(membership=REMOVED, own=BOTH_DAMAGED), 3, True),
+        "a member is intact": (poll(membership=REMOVED, own={1: DAMAGED}), 3, False),
+        "the members are only silent": (poll(membership=REMOVED, leader=None, silent=[1, 2]), 3, False),
+        "a node of another cluster": (poll(membership=REMOVED, own=BOTH_DAMAGED | {3: {"cluster_id": "f" * 32}}), 3, False),
+        "a silent node": (poll(own=BOTH_DAMAGED, silent=[3]), 3, False),
+        "no node": (poll(own=BOTH_DAMAGED), None, False),
+    },
+)
+def test_a_node_is_kept_only_if_it_has_the_last_intact_copy(observed, node, is_kept):
+    assert ("so keep it" in to_save_last_copy(observed, node)) == is_kept
+
+
+@cases(
+    "own, is_emptied",
+    {"a former member": ({}, True), "a blank node": ({3: BLANK}, False), "the last intact copy": (BOTH_DAMAGED, False)},
+)
+def test_a_node_is_emptied_before_it_is_added_only_if_its_data_is_useless(own, is_emptied):
+    observed = poll(membership=REMOVED, own=own)
+    assert ("empty data directory" in to_add_again(observed, observed.status(3))) == is_emptied
+
+
+def alarmed(code, **fields):
+    return {"alarms": [{"code": code, "hint": "the node's own hint", **fields}]}
+
+
+@cases(
+    "observed, advised",
+    {
+        "only a learner is intact": (poll(1, learners=1, own={1: DAMAGED}), "member promote 2"),
+        "a voter is intact too": (poll(learners=1, own={1: alarmed("state_damaged")}), "the node's own hint"),
+        "no node is intact": (poll(1, own={1: alarmed("state_damaged")}), "the node's own hint"),
+        "another alarm": (
+            poll(1, learners=1, own={1: {"alarms": [*alarmed("no_space")["alarms"], *DAMAGED["alarms"]]}}),
+            "own hint",
+        ),
+        "an alarm about the last intact copy": (
+            poll(membership=REMOVED, own={1: {"alarms": [{"code": "other", "node": 3}, *DAMAGED["alarms"]]}, 2: DAMAGED}),
+            "node 3 has intact data",
+        ),
+    },
+)
+def test_the_fix_of_an_alarm_knows_the_data_of_nodes_without_a_vote(observed, advised):
+    status = observed.status(1)
+    assert advised in advise_on_alarm(observed, status, status.alarms[0])
 
 
 FILE = 900 * MIB

@@ -330,3 +330,10 @@ def test_an_earlier_incarnation_is_refused_while_the_present_one_runs():
 def test_space_is_checked_unless_the_node_is_yet_to_be_started(observed, starts, verdict):
     found = named("space", blank_rules(observed, 3, None, starts=starts))
     assert (found.verdict, found.overridable) == (verdict, True)
+
+
+@pytest.mark.parametrize(("level", "refused"), [(0, ["all-upgraded"]), (1, [])])
+def test_a_node_on_an_earlier_release_is_not_rebuilt_after_the_upgrade_is_finished(level, refused):
+    finished = {"level": 1, "upgrade_finished": True}
+    observed = poll(own={1: finished, 2: finished, 3: {"level": level, "upgrade_finished": None}})
+    assert refusing(rejoin_rules(observed, 3, None)) == refused
