@@ -109,6 +109,13 @@ def test_an_election_says_if_it_skips_the_pre_vote(pre_vote):
     assert ("without" in action.what) == ("without" in steps(action)) == (not pre_vote)
 
 
+@pytest.mark.parametrize(
+    ("pre_vote", "leader", "scope"), [(False, 1, ["deposing node 1"]), (True, 1, []), (False, 2, []), (False, None, [])]
+)
+def test_the_confirmation_of_a_forced_election_covers_only_the_leader_that_it_deposes(pre_vote, leader, scope):
+    assert elect(poll(leader=leader), pre_vote=pre_vote).scope == scope
+
+
 @pytest.mark.parametrize(("pre_vote", "fate"), [(True, "stays"), (False, "deposed")])
 def test_an_election_says_what_becomes_of_the_leader(pre_vote, fate):
     assert mentions(steps(elect(poll(), pre_vote=pre_vote)), "node 2 campaigns", "node 1", fate)
@@ -411,6 +418,39 @@ def test_a_purge_names_the_entries_that_it_deletes(upto, purged, words):
 @pytest.mark.parametrize(("upto", "strict", "last"), [(40, False, 40), (70, False, 50), (70, True, 70), (None, False, 50)])
 def test_the_question_of_a_purge_names_its_last_entry(upto, strict, last):
     assert purge(upto, strict=strict).what.endswith(f"entry {last}")
+
+
+@pytest.mark.parametrize("upto", [None, 999])
+def test_a_confirmed_purge_does_not_grow_with_a_later_snapshot(upto):
+    assert purge(upto).again(poll({1: {"snapshot": log_id(80)}})).what.endswith("entry 50")
+
+
+@pytest.mark.parametrize(("free_mib", "is_taken"), [(20, True), (19, False)])
+def test_a_snapshot_is_taken_unasked_only_with_twice_its_size_free(free_mib, is_taken):
+    action = purge(70, snapshots=None, free_bytes=free_mib * 2**20, kv={"keys": 1, "bytes": 10 * 2**20})
+    assert (action.first is not None) == is_taken
+
+
+def test_a_class_whose_size_is_not_reported_takes_its_snapshot():
+    mine = session()
+    mine.engine.space.return_value = {1: SILENT}
+    observed = poll({1: {"free_bytes": 2**30, "kv": None, "application": "shop"}})
+    assert purge_log(mine, observed, 1, 70, strict=False).first is not None
+
+
+@pytest.mark.parametrize(
+    ("status", "why"),
+    [
+        ({"free_bytes": 0}, "lacks the space"),
+        ({"free_bytes": 0, "applied": log_id(50)}, None),
+        (STOPPED | {"applied": log_id(50)}, "stopped engine"),
+        (STOPPED | {"last_log": None}, "stopped engine"),
+    ],
+)
+def test_a_purge_warns_if_it_ends_before_what_the_node_could_cover(status, why):
+    action = purge(70, snapshots=None, **status)
+    assert action.falls_short == (why is not None)
+    assert why is None or why in rule(action, "ends-at-upto").measured
 
 
 def test_a_purge_up_to_a_missing_snapshot_names_no_entry_as_asked_for():
@@ -767,6 +807,15 @@ def test_only_a_grant_is_sent_with_its_lifetime(allow, sent_s):
     mine.changes = mock.Mock()
     triggers.allow_next_revert(mine, poll(), 3, allow=allow, ttl_s=30.0).send()
     assert mine.engine.allow_next_revert.call_args.kwargs["ttl_s"] == sent_s
+
+
+@pytest.mark.parametrize("is_armed", [False, True])
+def test_no_record_of_the_command_ends_a_permission(is_armed):
+    mine = session()
+    mine.changes = mock.Mock()
+    triggers.allow_next_revert(mine, poll(targets={3: {"revert_armed": is_armed}}), 3, allow=True, ttl_s=30.0).send()
+    assert mine.changes.forbids_further_writes is True
+    mine.changes.begin.assert_called_once_with(records_first=not is_armed)
 
 
 @pytest.mark.parametrize("allow", [True, False])
