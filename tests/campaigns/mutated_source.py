@@ -86,7 +86,9 @@ def _short(node: ast.AST) -> str:
 def _functions(code: CodeType) -> Iterator[CodeType]:
     """Yield the code of the functions and methods of a module. A nested function is part of its parent's code."""
     for inner in code.co_consts:
-        if isinstance(inner, CodeType) and "<" not in inner.co_qualname:
+        if isinstance(inner, CodeType) and inner.co_name.startswith("<generic parameters"):
+            yield from _functions(inner)
+        elif isinstance(inner, CodeType) and "<" not in inner.co_qualname:
             yield inner
             yield from _functions(inner)
 

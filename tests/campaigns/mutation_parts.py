@@ -53,6 +53,9 @@ PARTS = {
     ),
     "queues": Part(
         _files("raft_engine/recipes/", "queues shared_state stored/leases"),
-        _files("tests/recipes/test_", "locks outages queues queue_calls leases time_notes shared_state recipes classes"),
+        _files(
+            "tests/recipes/test_",
+            "locks outages queues queue_calls leases time_notes shared_state recipes classes lost_attributes",
+        ),
     ),
 }

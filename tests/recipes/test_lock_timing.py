@@ -365,6 +365,15 @@ async def test_a_forked_child_that_leaves_a_block_does_not_release_the_lock_of_i
 
 
 @in_virtual_time
+async def test_a_holder_that_leaves_in_a_forked_child_neither_releases_nor_reports_a_loss(monkeypatch):
+    job = Job()
+    async with job.lock() as lock:
+        monkeypatch.setattr("raft_engine.recipes.locks._PROCESS", PerProcess(lambda: "child"))
+        assert await lock._holder.leave()
+    assert job.inspect().holder is not None
+
+
+@in_virtual_time
 async def test_a_cancellation_from_outside_still_counts_after_the_block():
     at(1, asyncio.current_task().cancel)
     with pytest.raises(asyncio.CancelledError):

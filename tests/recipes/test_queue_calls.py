@@ -78,6 +78,23 @@ def test_a_take_goes_on_waiting_if_another_caller_has_got_the_none(shared, monke
     assert "late" == jobs.take(wait_s=600)
 
 
+def test_a_claim_takes_the_next_item_if_another_caller_has_got_the_first(jobs, monkeypatch):
+    read = waiting.Watch.now
+
+    async def lose_the_offer(watch):
+        offer = await read(watch)
+        assert "a" == jobs.take()
+        monkeypatch.setattr(waiting.Watch, "now", read_after_a_put)
+        return offer
+
+    async def read_after_a_put(watch):
+        jobs.put("b")
+        return await read(watch)
+
+    monkeypatch.setattr(waiting.Watch, "now", lose_the_offer)
+    assert "b" == jobs.claim().item
+
+
 def test_a_command_cannot_wait_for_an_item(shared):
     with pytest.raises(RuntimeError, match="wait_s"):
         shared.take_job(1)

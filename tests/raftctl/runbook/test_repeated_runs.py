@@ -127,7 +127,8 @@ def test_a_run_that_a_colleague_has_finished_without_a_proof_exits_with_10(clust
         reply = {"index": 101, "digest": str(node) * 64, "algorithm": f"version {node}"}
         cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
     colleague(f"{REJOIN} --override no-lock", code=10)
-    assert (killer.go_on("resume", code=10).data["changed"], cluster.wipes) == (False, 1)
+    result = killer.go_on("resume", code=10)
+    assert (result.data["changed"], cluster.wipes, "verify digest" in result.out) == (False, 1, True)
 
 
 def test_a_missing_proof_that_0_10_has_stored_stays_readable():
