@@ -102,7 +102,7 @@ async def test_every_voter_but_the_target_reads_its_data_once(cluster, monkeypat
     assert (code, compared["data"]["digest"]) == (0, proof["digest"])
     for node in cluster.nodes.keys() - {cluster.target}:
         await until(lambda node=node: (last := cluster.nodes[node].scrub.last) and last.is_in_majority)
-    assert len(hashed) == len(checked) == len(cluster.nodes) - 1
+    assert len(hashed) == len(checked) == len(cluster.nodes) - 1, receipt
 
     assert (await cluster.raftctl("verify", "digest"))[0] == 0
     assert len(hashed) >= 2 * len(cluster.nodes) - 1
