@@ -539,7 +539,10 @@ class Raft(Writes, EngineView):
 
     def fail(self, error: RaftError) -> None:
         """Stop the engine because of a storage `error`. The engine acknowledges nothing more."""
-        self._loop.fail(error)
+        if self._home.is_elsewhere:
+            self._home.loop.call_soon_threadsafe(self._loop.fail, error)
+        else:
+            self._loop.fail(error)
 
     def owns(self, close: Callable[[], None]) -> None:
         """Register `close` to be called in a thread when the engine has stopped."""

@@ -5,11 +5,13 @@ transport/forwarding.py.
 from __future__ import annotations
 
 import asyncio
+import threading
 
 import pytest
 
 from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
 from raft_engine.api import write_forwarder
+from raft_engine.runtime.ticker import Ticker
 from raft_engine.types.metrics import RuntimeFlags
 from tests.service.services import NO_TICKS, Counter, Services
 from tests.steady_clock import real_clock
@@ -116,3 +118,12 @@ async def test_a_write_that_times_out_while_no_leader_is_known_was_not_applied(s
     await services.stop(1)
     with pytest.raises(ForwardToLeader):
         await services.rafts[2].client_write(b"1", forward=True, timeout_s=0)
+
+
+async def test_a_failure_that_another_thread_reports_ends_the_engine_in_its_own_thread(started, monkeypatch):
+    raft = (await started(1)).rafts[1]
+    threads, stop = [], Ticker.stop
+    monkeypatch.setattr(Ticker, "stop", lambda ticker: threads.append(threading.current_thread().name) or stop(ticker))
+    raft.fail(StorageFailed("its disk is gone"))
+    await raft.wait_over()
+    assert threads == ["raft-engine"]
