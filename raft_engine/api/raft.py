@@ -468,10 +468,7 @@ class Raft(Writes, EngineView):
         self._check_running()
         flags = runtime_flags("flags", flags)
         self._running.flags = flags
-        if self._home.is_here:
-            self._loop.post(RuntimeFlagsChanged(flags))
-        else:
-            self._home.loop.call_soon_threadsafe(self._loop.post, RuntimeFlagsChanged(flags))
+        self._home.tell(self._loop.post, RuntimeFlagsChanged(flags))
 
     def enable(
         self,
@@ -539,10 +536,7 @@ class Raft(Writes, EngineView):
 
     def fail(self, error: RaftError) -> None:
         """Stop the engine because of a storage `error`. The engine acknowledges nothing more."""
-        if self._home.is_elsewhere:
-            self._home.loop.call_soon_threadsafe(self._loop.fail, error)
-        else:
-            self._loop.fail(error)
+        self._home.tell(self._loop.fail, error)
 
     def owns(self, close: Callable[[], None]) -> None:
         """Register `close` to be called in a thread when the engine has stopped."""

@@ -60,6 +60,14 @@ class Home:
         if get_ident() != self.thread:
             raise RuntimeError(f"the engine runs on the event loop of another thread; from here, use {instead}")
 
+    def tell[T](self, act: Callable[[T], None], value: T) -> None:
+        """Call `act` with `value` on the engine's event loop. A caller in another thread does not wait for it."""
+        if self.is_elsewhere:
+            with suppress(RuntimeError):  # the loop has just been closed
+                self.loop.call_soon_threadsafe(act, value)
+        else:
+            act(value)
+
     async def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Return the result of `work`, which runs on the engine's event loop.
 
