@@ -14,6 +14,7 @@ import pytest
 from raft_engine.common.system import pacer
 from raft_engine.kv import digests
 from raft_engine.kv.disk import rebuild_source
+from raft_engine.kv.disk.state_files import StateFiles
 from raft_engine.kv.sqlite.database import Pinned
 from raft_engine.management.routes import digest as routes
 from raft_engine.storage.early_copy_file import EarlyCopyFile
@@ -106,6 +107,21 @@ async def test_every_voter_but_the_target_reads_its_data_once(cluster, monkeypat
 
     assert (await cluster.raftctl("verify", "digest"))[0] == 0
     assert len(hashed) >= 2 * len(cluster.nodes) - 1
+
+
+async def test_the_question_of_a_scrub_does_not_make_the_target_read_its_new_copy(cluster, monkeypatch):
+    def ask_and_discard(files, replaced):
+        node = cluster.nodes[cluster.target]
+        question = node.scrub.answer(node.store.last_applied.index)
+        answers.append(json.loads(asyncio.run_coroutine_threadsafe(question, loop).result()))
+        discard(files, replaced)
+
+    answers, discard, loop = [], StateFiles.discard, asyncio.get_running_loop()
+    monkeypatch.setattr(StateFiles, "discard", ask_and_discard)
+    checked = count_calls(monkeypatch, Pinned, "check_structure")
+    code, receipt = await cluster.rejoin()
+    assert (code, len(answers), len(checked)) == (0, 1, 2), receipt
+    assert receipt["data"]["proof"]["digest"] in answers[0].values()
 
 
 async def test_the_question_of_a_scrub_does_not_make_a_spared_target_read(cluster, monkeypatch):

@@ -54,7 +54,7 @@ from raft_engine.kv.disk.layer_writer import WRITE_AFTER_S, Contents, LayerWrite
 from raft_engine.kv.disk.listing import Span, counts_after, open_span
 from raft_engine.kv.disk.open_views import OpenViews
 from raft_engine.kv.disk.rebuild_source import RebuildSource
-from raft_engine.kv.disk.received_file import ReceivedFile
+from raft_engine.kv.disk.received_file import CheckedFile, ReceivedFile
 from raft_engine.kv.disk.reserved_file import ReservedFile
 from raft_engine.kv.disk.salvage import salvage
 from raft_engine.kv.disk.state_files import BUILDING_NAME, StateFiles, numbered_files
@@ -319,7 +319,7 @@ class DiskStore(KeyValueStore, SendsFile):
             build_database(building, chunks, last_log_id, self._state_files.files)
         self._replace_by(building)
 
-    def _replace_by(self, path: Path) -> None:
+    def _replace_by(self, path: Path, checked: CheckedFile | None = None) -> None:
         """Continue with a complete and durable database, even if damage has stopped the writing thread.
 
         Damage in the old database is ignored, because the new one repairs it. Any other failure is raised.
@@ -338,6 +338,8 @@ class DiskStore(KeyValueStore, SendsFile):
             self._forget_changes()
         if was_writer_stopped:
             self._writer.restart()
+        if checked is not None:  # before the slow removal, during which another node's scrub would start a read
+            self._mark_received(checked)
         self._state_files.discard(old_database)
 
     def flush(self) -> None:
@@ -386,10 +388,9 @@ class DiskStore(KeyValueStore, SendsFile):
         """Install a received file. If this store has checked the file, add a mark for its state, so that
         the state can be compared with the sender's. The data is read only if its digest is unknown.
         """
-        self._replace_by(path)
-        checked = self.received_file.checked_at(last_log_id)
-        if checked is None:
-            return
+        self._replace_by(path, self.received_file.checked_at(last_log_id))
+
+    def _mark_received(self, checked: CheckedFile) -> None:
         with self._gate:
             if checked.digest:
                 unread_view = DiskView(checked.last_log_id, self.known_damage)  # only tells the mark its entry
