@@ -312,13 +312,13 @@ class BackupReader:
         if len(fixed) != _HEADER.size:
             raise Damaged("the backup is cut short", path=path, offset=len(fixed))
         _magic, version, _reserved, length, crc = _HEADER.unpack(fixed)
-        if version > BACKUP_VERSION:
-            raise NewerFormat(f"backup format {version} is newer than this program knows ({BACKUP_VERSION})", path=path)
         if length > DESCRIPTION_BYTES_MAX:
             raise Damaged("the backup's description has an impossible length", path=path, offset=0)
         encoded = _exactly(read, length)
         if zlib.crc32(encoded, zlib.crc32(fixed[:-_CRC_BYTES])) != crc:
             raise Damaged("checksum of the backup's description does not match", path=path, offset=0)
+        if version > BACKUP_VERSION:
+            raise NewerFormat(f"backup format {version} is newer than this program knows ({BACKUP_VERSION})", path=path)
         with decoding("the backup's description", path=path, offset=_HEADER.size):
             return _description_decoder.decode(encoded), fixed + encoded
 

@@ -284,14 +284,14 @@ def _read_header(read_at: ReadAt, size: int | None, path: str) -> tuple[Snapshot
     magic, version, _reserved, meta_bytes, crc = _HEADER.unpack(fixed)
     if magic != _MAGIC:
         raise Damaged("not a snapshot", path=path, offset=0)
-    if version > VERSION:
-        raise NewerFormat(f"snapshot format {version} is newer than this program knows ({VERSION})", path=path)
     ends_before_trailer = size is None or _HEADER.size + meta_bytes <= size - _TRAILER.size
     if meta_bytes > _META_BYTES_MAX or not ends_before_trailer:
         raise Damaged("the snapshot's metadata has an impossible length", path=path, offset=0)
     encoded_meta = read_at(_HEADER.size, meta_bytes)
     if _header_crc(fixed, encoded_meta) != crc:
         raise Damaged("checksum of the snapshot's header does not match", path=path, offset=0)
+    if version > VERSION:
+        raise NewerFormat(f"snapshot format {version} is newer than this program knows ({VERSION})", path=path)
     with decoding("the snapshot's metadata", path=path, offset=_HEADER.size):
         meta = _meta_decoder.decode(encoded_meta)
     if meta.is_point != (version == _POINT_VERSION):

@@ -11,9 +11,6 @@ import re
 import shutil
 import subprocess
 import sys
-import zlib
-from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
@@ -21,6 +18,7 @@ from tests.acceptance.cluster import QUICK, ROOT, Cluster, Node, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.mounts import failing_calls, injected, make_larger, make_read_only, small_disk
 from tests.kv.database_files import execute
+from tests.storage.later_versions import later_identity, later_segment, later_slots, later_snapshot, rewrite
 
 pytestmark = pytest.mark.full
 
@@ -216,46 +214,21 @@ def test_a_file_and_a_link_to_nowhere_in_place_of_the_directory(make_cluster):
 # -- later formats ---------------------------------------------------------------------------------
 
 
-def later_slots(page: bytearray) -> None:
-    for at in (0, 4096):
-        page[at + 8] = 2
-        value = page[at + 28 : at + 28 + int.from_bytes(page[at + 12 : at + 16], "little")]
-        page[at + 24 : at + 28] = zlib.crc32(value, zlib.crc32(page[at : at + 24])).to_bytes(4, "little")
-
-
-def later_header(page: bytearray) -> None:
-    page[8] = 3
-
-
-def later_identity(page: bytearray) -> None:
-    page[:] = page.replace(b'"format":3', b'"format":4')
-
-
-def changed(file: Path, change: Callable[[bytearray], None]) -> None:
-    page = bytearray(file.read_bytes())
-    change(page)
-    file.write_bytes(page)
-
-
 def test_a_file_of_a_later_version_is_left_alone_and_reported(make_cluster):
     node = stopped(make_cluster)
-    cases = {
-        "identity.json": later_identity,
-        "hard_state": later_slots,
-        "log/marks": later_slots,
-        "log/*.seg": later_header,
-        "snapshots/*.snap": later_header,
-    }
-    for pattern, change in cases.items():
+    cases = [
+        ("identity.json", later_identity, 3),
+        ("hard_state", later_slots, 1),
+        ("log/marks", later_slots, 1),
+        ("log/*.seg", later_segment, 2),
+        ("snapshots/*.snap", later_snapshot, 2),
+    ]
+    for pattern, later, known in cases:
         [file] = node.data.glob(pattern)
         sound = file.read_bytes()
-        changed(file, change)
+        rewrite(file, later, known + 1)
         message = refused(node)
-        numbers = re.search(r"format (\d)(?: of this file)? is newer than this program knows \((\d)\)", message)
-        assert numbers is not None, pattern
-        assert numbers.groups() == {later_identity: ("4", "3"), later_header: ("3", "2"), later_slots: ("2", "1")}[change], (
-            pattern
-        )
+        assert re.search(rf"format {known + 1}( of this file)? is newer than this program knows \({known}\)", message)
         assert str(file) in message
         assert "run the version that wrote it, or a later one" in message
         assert file.read_bytes() != sound

@@ -24,6 +24,7 @@ from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.snapshot import SnapshotMeta
 from tests.storage.golden.make_backup import DESCRIPTION, MEMBERSHIP, SALVAGED, make
 from tests.storage.golden.make_v1 import KEYS, LAST
+from tests.storage.later_versions import later_snapshot
 
 GOLDEN = Path(__file__).parent / "golden" / "backup" / "v1.raftbackup"
 GOLDEN_SHA256 = "09602bb19627fe9e2f95b35932588efd099cb8eff1be0ada95173226802ff182"
@@ -154,6 +155,11 @@ def test_a_message_says_what_is_wrong(data, message):
 
 def test_a_later_format_is_named_as_such():
     with pytest.raises(NewerFormat, match="format 9"):
+        read(later_snapshot(SMALL, 9))
+
+
+def test_a_damaged_version_number_is_damage():
+    with pytest.raises(Damaged, match="checksum"):
         read(SMALL[:8] + b"\x09" + SMALL[9:])
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-import zlib
 from pathlib import Path
 
 import pytest
@@ -20,6 +19,7 @@ from raft_engine.storage.log.damage_note import NOTE_NAME, note_damage
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership_entry, stored, write
 from tests.messages import mentions
 from tests.storage.data_dirs import BARRIER, VOTED, open_dir, remove, used
+from tests.storage.later_versions import later_identity, later_segment, later_slots, later_snapshot, rewrite
 from tests.storage.logs import overwrite
 
 
@@ -236,31 +236,28 @@ def test_a_damaged_state_machine_alone_is_moved_away(directory):
     assert f"stop the node, then: mv {directory}/sm {directory}/sm.bad" in report["next"]
 
 
-def test_a_later_format_is_not_called_damage(directory):
-    page = bytearray((directory / "hard_state").read_bytes())
-    for at in (0, 4096):
-        page[at + 8] = 9
-        length = int.from_bytes(page[at + 12 : at + 16], "little")
-        crc = zlib.crc32(page[at + 28 : at + 28 + length], zlib.crc32(page[at : at + 24]))
-        page[at + 24 : at + 28] = crc.to_bytes(4, "little")
-    (directory / "hard_state").write_bytes(page)
-    report = describe(directory)
-    assert kinds(report) == [("hard_state", "newer_format")]
-    assert report["next"][0] == "install the version that wrote this directory, or a later one"
-
-
 @pytest.mark.parametrize(
-    ("pattern", "step"), [("snapshots/*.snap", "serve --stopped"), ("identity.json", "empty directory")]
+    ("pattern", "later"), [("hard_state", later_slots), ("log/*.seg", later_segment), ("snapshots/*.snap", later_snapshot)]
 )
-def test_a_flipped_bit_in_a_version_number_leads_to_the_repair_too(directory, pattern, step):
-    (file,) = directory.glob(pattern)
-    data = bytearray(file.read_bytes())
-    data[data.index(b'"format":') + 9 if file.suffix == ".json" else 9] ^= 4
-    file.write_bytes(data)
+def test_a_later_format_is_not_called_damage(directory, pattern, later):
+    rewrite(min(directory.glob(pattern)), later, 9)
     report = describe(directory)
-    assert "not damaged" not in report["problems"][0]["means"]
-    repair = "\n".join(report["next"]).partition("if no later release has run")[2]
-    assert step in repair
+    assert kinds(report)[0][1] == "newer_format"
+    assert report["next"] == ["install the version that wrote this directory, or a later one"]
+
+
+@pytest.mark.parametrize(("pattern", "kind"), [("log/*.seg", "lost_entries"), ("snapshots/*.snap", "lost_entries")])
+def test_a_flipped_bit_in_a_version_number_is_damage(directory, pattern, kind):
+    overwrite(min(directory.glob(pattern)), 9, b"\x04")
+    report = describe(directory)
+    assert {kind for _, kind in kinds(report)} == {kind}
+    assert "raftctl rejoin-node" in "\n".join(report["next"])
+
+
+def test_a_version_that_no_checksum_covers_leads_to_the_repair_too(directory):
+    rewrite(directory / "identity.json", later_identity, 7)
+    repair = "\n".join(describe(directory)["next"]).partition("if no later release has run")[2]
+    assert "empty directory" in repair
     assert "raftctl rejoin-node" in repair
 
 

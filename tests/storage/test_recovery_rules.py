@@ -12,7 +12,6 @@ import logging
 import os
 import re
 import shutil
-import zlib
 from pathlib import Path
 
 import pytest
@@ -28,6 +27,7 @@ from raft_engine.testing.storage_cases.given import blanks, entry, log_id, read,
 from raft_engine.types.ids import NodeId
 from tests.storage.data_dirs import VOTED, open_dir, used
 from tests.storage.disks import FailingFiles
+from tests.storage.later_versions import later_identity, later_segment, later_slots, later_snapshot, rewrite
 from tests.storage.logs import overwrite
 
 SEGMENT = "log/00000000000000000001.seg"
@@ -130,49 +130,23 @@ def test_a_damaged_log_leaves_the_vote_to_be_kept(node: Path):
 # --- a later version's files are left alone -------------------------------------------------------
 
 
-def newer_segment(path: Path) -> None:
-    data = bytearray((path / SEGMENT).read_bytes()[:60])
-    data[8] = VERSION + 1
-    overwrite(path / SEGMENT, 0, bytes(data[:56]) + zlib.crc32(data[:56]).to_bytes(4, "little"))
-
-
-def newer_slots(name: str):
-    def alter_both(path: Path) -> None:
-        for at in (0, SLOT_BYTES):
-            page = (path / name).read_bytes()[at : at + SLOT_BYTES]
-            value = page[28 : 28 + int.from_bytes(page[12:16], "little")]
-            head = page[:8] + b"\x02\x00" + page[10:24]
-            overwrite(path / name, at, head + zlib.crc32(value, zlib.crc32(head)).to_bytes(4, "little"))
-
-    return alter_both
-
-
-def newer_identity(path: Path) -> None:
-    data = (path / "identity.json").read_bytes()
-    (path / "identity.json").write_bytes(data.replace(b'"format":1', b'"format":4'))
-
-
-def newer_snapshot(path: Path) -> None:
-    overwrite(next((path / "snapshots").glob("*.snap")), 8, b"\x03")
-
-
 @pytest.mark.parametrize(
-    ("name", "make_newer"),
+    ("pattern", "later", "known"),
     [
-        (SEGMENT, newer_segment),
-        ("hard_state", newer_slots("hard_state")),
-        ("log/marks", newer_slots("log/marks")),
-        ("identity.json", newer_identity),
-        (".snap", newer_snapshot),
+        (SEGMENT, later_segment, VERSION),
+        ("hard_state", later_slots, 1),
+        ("log/marks", later_slots, 1),
+        ("identity.json", later_identity, 3),
+        ("snapshots/*.snap", later_snapshot, 2),
     ],
     ids=["segment", "hard state", "marks", "identity", "snapshot"],
 )
-def test_a_later_format_is_refused_by_name_and_left_alone(name: str, make_newer, node: Path):
-    make_newer(node)
+def test_a_later_format_is_refused_by_name_and_left_alone(pattern: str, later, known: int, node: Path):
+    file = next(node.glob(pattern))
+    rewrite(file, later, known + 1)
     before = contents(node)
     error = refusal(node, NewerFormat)
-    assert error.path.endswith(name)
-    known = {SEGMENT: VERSION, "identity.json": 3, ".snap": 2}.get(name, 1)
+    assert error.path.endswith(file.name)
     assert f"knows ({known})" in str(error)
     assert "run the version that wrote it" in str(error)
     after = contents(node)

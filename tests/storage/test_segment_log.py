@@ -24,6 +24,7 @@ from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.vote import Vote
+from tests.storage.later_versions import later_segment, rewrite
 from tests.storage.logs import SEGMENT_BYTES, flip, open_log, overwrite, segments, vote
 
 
@@ -277,7 +278,7 @@ def test_a_log_that_ends_before_its_purge_mark_is_noticed(tmp_path):
 def test_a_later_format_is_refused_not_guessed(tmp_path):
     filled(tmp_path, 2)
     path = segments(tmp_path)[0]
-    overwrite(path, 8, b"\x09")
+    rewrite(path, later_segment, 9)
     with pytest.raises(NewerFormat):
         open_log(tmp_path)
 

@@ -155,13 +155,12 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
             f"then repeat: {command_line('raft-engine inspect', directory)}",
         ]
     if Kind.NEWER_FORMAT in kinds:
-        # A later format may have another checksum, so a damaged version number looks the same.
-        as_damage = [_as_damage(problem) for problem in problems]
-        return [
-            "install the version that wrote this directory, or a later one",
-            "if no later release has run on this directory, the version number is damaged:",
-            *next_steps(as_damage, directory, node_id, membership),
-        ]
+        steps = ["install the version that wrote this directory, or a later one"]
+        if all(_may_be_damage(problem) for problem in problems):
+            as_damage = [_as_damage(problem) for problem in problems]
+            steps.append("if no later release has run on this directory, the version number is damaged:")
+            steps += next_steps(as_damage, directory, node_id, membership)
+        return steps
     if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE}:
         return [
             f"stop the node, then: {commands.move_state_machine}",
@@ -177,6 +176,11 @@ def _as_damage(problem: Report) -> Report:
     """Return the problem as it would be reported if its file were damaged instead of too new."""
     is_too_new = Kind(problem["kind"]) is Kind.NEWER_FORMAT
     return problem | {"kind": _BY_PART[Part(problem["part"])].value} if is_too_new else problem
+
+
+def _may_be_damage(problem: Report) -> bool:
+    """Return False if a checksum proves that a later release wrote the file. None covers the version of a JSON file."""
+    return Kind(problem["kind"]) is not Kind.NEWER_FORMAT or str(problem["path"]).endswith(".json")
 
 
 def _steps_without_rejoin(

@@ -151,12 +151,11 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     if len(data) < SEGMENT_HEADER_BYTES:
         raise Damaged("the log segment is shorter than its header", path=path, offset=0, hint=REBUILD_NODE_HINT)
     magic, version, _, _, first_index, term, node_id, previous_index, salt, crc = _SEGMENT_HEADER.unpack_from(data)
-    if magic == _MAGIC and version > VERSION:
+    is_intact = magic == _MAGIC and zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]) == crc
+    if is_intact and version > VERSION:
         raise NewerFormat(f"log format {version} is newer than this program knows ({VERSION})", path=path)
-    is_known_format = magic == _MAGIC and version >= _ZEROED_VERSION
-    matches_checksum = zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]) == crc
     follows_previous = first_index == previous_index + 1
-    if not (is_known_format and matches_checksum and follows_previous):
+    if not (is_intact and version >= _ZEROED_VERSION and follows_previous):
         raise Damaged("the log segment's header is damaged", path=path, offset=0, hint=REBUILD_NODE_HINT)
     return SegmentHeader(
         first_index=LogIndex(first_index),

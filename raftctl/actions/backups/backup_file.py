@@ -160,7 +160,7 @@ def damage_named(name: str) -> Iterator[None]:
     try:
         yield
     except NewerFormat as error:
-        hint = "use the version that wrote this backup, or a later one; if there is no such version, the file is damaged"
+        hint = "use the version that wrote this backup, or a later one"
         raise CtlError("newer_format", f"{name}: {error.message}", hint=hint) from error
     except StorageError as error:
         raise CtlError("damaged", _damage_text(name, error), hint=error.hint or "use another backup") from error
