@@ -61,11 +61,11 @@ class Home:
             raise RuntimeError(f"the engine runs on the event loop of another thread; from here, use {instead}")
 
     def tell[T](self, act: Callable[[T], None], value: T) -> None:
-        """Call `act` with `value` on the engine's event loop. A caller in another thread does not wait for it."""
+        """Call `act` with `value` on the engine's event loop, unless it is closed. Another thread does not wait."""
         if self.is_elsewhere:
             with suppress(RuntimeError):  # the loop has just been closed
                 self.loop.call_soon_threadsafe(act, value)
-        else:
+        elif not self.loop.is_closed():
             act(value)
 
     async def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:

@@ -11,6 +11,7 @@ import pytest
 
 from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
 from raft_engine.api import write_forwarder
+from raft_engine.runtime.cross_thread import Home
 from raft_engine.runtime.ticker import Ticker
 from raft_engine.types.metrics import RuntimeFlags
 from tests.service.services import NO_TICKS, Counter, Services
@@ -127,3 +128,12 @@ async def test_a_failure_that_another_thread_reports_ends_the_engine_in_its_own_
     raft.fail(StorageFailed("its disk is gone"))
     await raft.wait_over()
     assert threads == ["raft-engine"]
+
+
+def test_a_call_for_a_closed_loop_is_dropped():
+    async def home():
+        return Home()
+
+    calls = []
+    asyncio.run(home()).tell(calls.append, 1)
+    assert calls == []
