@@ -338,9 +338,11 @@ class DiskStore(KeyValueStore, SendsFile):
             self._forget_changes()
         if was_writer_stopped:
             self._writer.restart()
-        if checked is not None:  # before the slow removal, during which another node's scrub would start a read
-            self._mark_received(checked)
-        self._state_files.discard(old_database)
+        try:
+            if checked is not None:  # before the slow removal, during which another node's scrub would start a read
+                self._mark_received(checked)
+        finally:
+            self._state_files.discard(old_database)
 
     def flush(self) -> None:
         """Return when everything applied so far is in the database.
