@@ -459,10 +459,7 @@ class NewerFormat(StorageError):
     """A later version wrote this directory."""
 
     def __init__(self, message: str, *, path: str, offset: int | None = None) -> None:
-        hint = (
-            "run the version that wrote it, or a later one; to roll back, you need a copy of the directory from before the upgrade; "
-            "if no later version has run here, the file is damaged"
-        )
+        hint = "run the version that wrote it, or a later one; to roll back, you need a copy of the directory from before the upgrade"
         super().__init__(message, path=path, offset=offset, hint=hint)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -234,6 +235,23 @@ def test_a_file_of_a_later_version_is_left_alone_and_reported(make_cluster):
         assert file.read_bytes() != sound
         file.write_bytes(sound)
     node.start()
+
+
+def test_the_only_voter_without_its_identity_is_restored_from_a_backup(make_cluster, tmp_path):
+    cluster = make_cluster(1, **QUICK)
+    cluster.begin()
+    cluster.put("key", b"value")
+    node, backup = cluster[1], tmp_path / "saved.raftbackup"
+    cluster.raftctl("backup", "save", str(backup))
+    assert node.terminate() == 0
+    identity = node.data / "identity.json"
+    identity.write_bytes(identity.read_bytes().replace(b"demo", b"dfmo"))
+    _, move, restore = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document["next"]
+    subprocess.run(shlex.split(move.removesuffix(", and keep that")), check=True)
+    words = restore.partition("raft-engine ")[2].split()
+    cluster.raft_engine(*({"node.toml": node.config, "FILE": backup}.get(word, word) for word in words))
+    node.start()
+    assert node.read("key") == b"value"
 
 
 def test_a_state_machine_that_was_altered_names_the_file_and_the_way_to_make_it_anew(make_cluster):

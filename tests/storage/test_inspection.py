@@ -254,11 +254,14 @@ def test_a_flipped_bit_in_a_version_number_is_damage(directory, pattern, kind):
     assert "raftctl rejoin-node" in "\n".join(report["next"])
 
 
-def test_a_version_that_no_checksum_covers_leads_to_the_repair_too(directory):
-    rewrite(directory / "identity.json", later_identity, 7)
-    repair = "\n".join(describe(directory)["next"]).partition("if no later release has run")[2]
-    assert "empty directory" in repair
-    assert "raftctl rejoin-node" in repair
+def test_a_version_that_no_checksum_covers_can_be_corrected(directory):
+    file = directory / "identity.json"
+    rewrite(file, later_identity, 7)
+    report = describe(directory)
+    assert f'set "format" in {file} to the version that this program knows' in report["next"][1]
+    assert report["problems"][0]["message"].endswith("this program knows (3)")
+    rewrite(file, later_identity, 3)
+    assert describe(directory)["problems"] == []
 
 
 def test_a_directory_that_others_may_read_is_a_note_as_a_start_takes_that_back(directory):

@@ -49,10 +49,13 @@ MEANS: Final = {
     Kind.LOST_VOTE: "the node has lost its vote: as a voter it could help to elect two leaders in one term",
     Kind.LOST_ENTRIES: "entries that the node acknowledged are lost or altered: as a voter it could help to elect a leader without them",
     Kind.REBUILDABLE: "vote and log are not affected: this part can be rebuilt",
-    Kind.NEWER_FORMAT: "a later release wrote this file, unless its version number is damaged",
+    Kind.NEWER_FORMAT: "a later release wrote this file",
     Kind.UNREADABLE: "the operating system cannot read the file, so it was not checked",
 }
 _LOST_DATA: Final = "vote and log are not affected, but the data must come from another node: this node has no other copy"
+_NEW_CLUSTER_FROM: Final = "raft-engine new-cluster --config node.toml --from"
+_CORRECT_VERSION: Final = 'if no later release has run here, set "format" in {} to the version that this program knows'
+"""No checksum covers the version of a JSON file, so a damaged number looks like a later format."""
 
 _BY_PART: Final = {
     Part.IDENTITY: Kind.LOST_VOTE,
@@ -132,7 +135,7 @@ class _KeyRescue(NamedTuple):
 
 def _key_rescue(directory: Path, saved_keys: str) -> _KeyRescue:
     backup = command_line("raft-engine backup", directory, saved_keys, "--skip-damaged")
-    new_cluster = command_line("raft-engine new-cluster --config node.toml --from", saved_keys)
+    new_cluster = command_line(_NEW_CLUSTER_FROM, saved_keys)
     return _KeyRescue(
         save=f"save the intact keys: {backup}",
         restore=f"then restore that or an earlier backup: {new_cluster}",
@@ -155,12 +158,11 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
             f"then repeat: {command_line('raft-engine inspect', directory)}",
         ]
     if Kind.NEWER_FORMAT in kinds:
-        steps = ["install the version that wrote this directory, or a later one"]
-        if all(_may_be_damage(problem) for problem in problems):
-            as_damage = [_as_damage(problem) for problem in problems]
-            steps.append("if no later release has run on this directory, the version number is damaged:")
-            steps += next_steps(as_damage, directory, node_id, membership)
-        return steps
+        too_new = [problem["path"] for problem in problems if Kind(problem["kind"]) is Kind.NEWER_FORMAT]
+        return [
+            "install the version that wrote this directory, or a later one",
+            *(_CORRECT_VERSION.format(path) for path in too_new if path.endswith(".json")),
+        ]
     if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE}:
         return [
             f"stop the node, then: {commands.move_state_machine}",
@@ -169,26 +171,21 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     rescue = _key_rescue(directory, commands.saved_keys)
     if membership is None or _can_rejoin(node_id, membership):
         return _rejoin_steps(kinds, parts, node, commands, rescue)
-    return _steps_without_rejoin(kinds, parts, node, membership, rescue)
-
-
-def _as_damage(problem: Report) -> Report:
-    """Return the problem as it would be reported if its file were damaged instead of too new."""
-    is_too_new = Kind(problem["kind"]) is Kind.NEWER_FORMAT
-    return problem | {"kind": _BY_PART[Part(problem["part"])].value} if is_too_new else problem
-
-
-def _may_be_damage(problem: Report) -> bool:
-    """Return False if a checksum proves that a later release wrote the file. None covers the version of a JSON file."""
-    return Kind(problem["kind"]) is not Kind.NEWER_FORMAT or str(problem["path"]).endswith(".json")
+    return _steps_without_rejoin(kinds, parts, node, membership, commands, rescue)
 
 
 def _steps_without_rejoin(
-    kinds: set[Kind], parts: set[Part], node: str, membership: Membership, rescue: _KeyRescue
+    kinds: set[Kind], parts: set[Part], node: str, membership: Membership, commands: _Commands, rescue: _KeyRescue
 ) -> list[str]:
     """Return the steps for a voter that the other nodes cannot rebuild."""
     if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT}:
         return [f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"]
+    if len(membership.voter_ids()) == 1 and Part.IDENTITY in parts:
+        return [
+            "this node is the only voter, and its keys cannot be saved without its identity:",
+            f"{commands.move_away}, and keep that",
+            f"then restore the newest backup: {command_line(_NEW_CLUSTER_FROM, 'FILE')}",
+        ]
     if len(membership.voter_ids()) == 1:
         return ["this node is the only voter, so no other voter has its data:", rescue.save, rescue.restore]
     return [

@@ -9,6 +9,7 @@ import shlex
 from pathlib import Path
 
 from tests.campaigns.damage.nodes import NAME, NO_CHECKSUMS, Cluster, Node, until
+from tests.storage.later_versions import later_identity, rewrite
 
 ROUNDS_MAX = 6
 """Of asking `doctor` and following a fix."""
@@ -51,7 +52,11 @@ def inspect(node: Node) -> dict:
 
 def follow_inspect(node: Node, report: dict) -> bool:
     node.cluster.note(f"inspect: {[problem['message'] for problem in report['problems']]}")
-    advice = "\n".join(report["next"]).rsplit("if no later release has run", maxsplit=1)[-1]  # none has
+    advice = "\n".join(report["next"])
+    if file := re.search(r'if no later release has run here, set "format" in (\S+)', advice):  # none has
+        known = re.search(r"this program knows \((\d)\)", str(report["problems"]))
+        rewrite(Path(file[1]), later_identity, int(known[1]))
+        return True
     if re.search("new-cluster|recover plan", _ALTERNATIVE.split(advice)[0]):
         raise NoRepairError(f"inspect advises a recovery: {advice}")
     return _follow(node.cluster, node, advice)
