@@ -95,6 +95,8 @@ class Operator:
         if command.code != 0 and command.err.text and len(self.typed) <= COMMANDS_MAX and not self.world.violations:
             error = json.loads(command.err.text)
             hint = error["hint"] or ""
+            if error["message"].startswith("finished the rollback"):  # of an earlier run, so this one has not been tried
+                self._tried.clear()
             is_refused = command.code == 5 or (error["code"] == "locked" and not error.get("run"))
             if is_refused and is_plain:
                 self.world.fail("bad advice", f"doctor says {command}, which is refused")

@@ -87,6 +87,13 @@ def test_snapshot_may_skip_a_node_whose_disk_has_only_just_recovered():
 
 
 @pytest.mark.full
+def test_a_rejoin_that_only_finishes_a_rollback_is_typed_again():
+    ended = simulate("--seed", 1799440579, "--only", "6,14,21,21.q,22,23,24,25,26,27", "--trace")
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "node 4 does [('wipe', 4)]" in ended.stdout.partition("finished the rollback")[2]
+
+
+@pytest.mark.full
 def test_rejoins_that_copy_first_survive_faults():
     ended = simulate("--seed", 6, "--rough", "--focus", "early copy", "--focus", "rejoin-node", "--trace")
     assert ended.returncode == 0, ended.stdout + ended.stderr
