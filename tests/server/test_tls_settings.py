@@ -191,7 +191,7 @@ def test_check_config_says_what_strangers_could_do_and_tries_the_certificates(tm
     output = capsys.readouterr()
     assert "ok: listen.raft (127.0.0.1:9201) admits only nodes" in output.out
     assert "without credentials" not in output.out
-    assert "warning" not in output.err
+    assert all(" is in use; " in line for line in output.err.splitlines())  # a node may run on this machine
     path = write(tmp_path, f'{FILES}[security]\n{TOKENS}[advertise]\nmanagement = "https://raft.example:9101"\n')
     assert main(["check-config", "--config", str(path)]) == 0
     assert "does not name raft.example, only node-1.demo, localhost" in capsys.readouterr().err
