@@ -18,6 +18,7 @@ from raft_engine.service.served_class import ServedHost
 from raft_engine.storage import early_copy_file
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY, DataDir
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
+from tests.kv.database_files import execute
 from tests.operator.kernel import Loop, Process, kernel, wait_for, wake_all
 from tests.operator.network import network
 
@@ -186,6 +187,7 @@ class Machine:
         """Alter a page of the ballast in its database, during a restart."""
         self.stop()
         (path,) = self._databases()
+        execute(path, "PRAGMA wal_checkpoint")  # a stop may leave the ballast in the write-ahead log
         path.write_bytes(path.read_bytes().replace(BALLAST_MARK, _DAMAGE_MARK))
         self._was_damaged = True
         assert self.is_damaged
