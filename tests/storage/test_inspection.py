@@ -237,20 +237,30 @@ def test_a_damaged_state_machine_alone_is_moved_away(directory):
 
 
 @pytest.mark.parametrize(
-    ("pattern", "later"), [("hard_state", later_slots), ("log/*.seg", later_segment), ("snapshots/*.snap", later_snapshot)]
+    ("pattern", "later", "found"),
+    [
+        ("hard_state", later_slots, [("hard_state", "newer_format")]),
+        ("log/*.seg", later_segment, [("log", "newer_format")]),
+        # What the unread snapshot covers is also reported as missing.
+        (
+            "snapshots/*.snap",
+            later_snapshot,
+            [("snapshot", "newer_format"), ("snapshot", "lost_entries"), ("log", "lost_entries")],
+        ),
+    ],
 )
-def test_a_later_format_is_not_called_damage(directory, pattern, later):
+def test_a_later_format_is_not_called_damage(directory, pattern, later, found):
     rewrite(min(directory.glob(pattern)), later, 9)
     report = describe(directory)
-    assert kinds(report)[0][1] == "newer_format"
+    assert kinds(report) == found
     assert report["next"] == ["install the version that wrote this directory, or a later one"]
 
 
-@pytest.mark.parametrize(("pattern", "kind"), [("log/*.seg", "lost_entries"), ("snapshots/*.snap", "lost_entries")])
-def test_a_flipped_bit_in_a_version_number_is_damage(directory, pattern, kind):
+@pytest.mark.parametrize("pattern", ["log/*.seg", "snapshots/*.snap"])
+def test_a_flipped_bit_in_a_version_number_is_damage(directory, pattern):
     overwrite(min(directory.glob(pattern)), 9, b"\x04")
     report = describe(directory)
-    assert {kind for _, kind in kinds(report)} == {kind}
+    assert {kind for _, kind in kinds(report)} == {"lost_entries"}
     assert "raftctl rejoin-node" in "\n".join(report["next"])
 
 
