@@ -5,14 +5,12 @@ transport/forwarding.py.
 from __future__ import annotations
 
 import asyncio
-import threading
 
 import pytest
 
 from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
 from raft_engine.api import write_forwarder
 from raft_engine.runtime.cross_thread import Home
-from raft_engine.runtime.ticker import Ticker
 from raft_engine.types.metrics import RuntimeFlags
 from tests.service.services import NO_TICKS, Counter, Services
 from tests.steady_clock import real_clock
@@ -121,13 +119,11 @@ async def test_a_write_that_times_out_while_no_leader_is_known_was_not_applied(s
         await services.rafts[2].client_write(b"1", forward=True, timeout_s=0)
 
 
-async def test_a_failure_that_another_thread_reports_ends_the_engine_in_its_own_thread(started, monkeypatch):
+async def test_a_failure_that_another_thread_reports_ends_the_engine_in_its_own_thread(started, caplog):
     raft = (await started(1)).rafts[1]
-    threads, stop = [], Ticker.stop
-    monkeypatch.setattr(Ticker, "stop", lambda ticker: threads.append(threading.current_thread().name) or stop(ticker))
     raft.fail(StorageFailed("its disk is gone"))
     await raft.wait_over()
-    assert threads == ["raft-engine"]
+    assert [record.threadName for record in caplog.records if "the engine stops" in record.getMessage()] == ["raft-engine"]
 
 
 def test_a_call_for_a_closed_loop_is_dropped():
