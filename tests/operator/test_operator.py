@@ -94,6 +94,15 @@ def test_a_rejoin_that_only_finishes_a_rollback_is_typed_again():
 
 
 @pytest.mark.full
+def test_a_repeated_drain_reports_a_change_if_the_node_has_restarted_meanwhile():
+    ended = simulate("--seed", 1799500949, "--only", "13,20,20.1,36", "--trace")
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    resumed = ended.stdout.partition("$ raftctl runs resume")[2]
+    assert "node 3 does [('runtime-config', 3)]" in resumed
+    assert '"changed": true' in resumed
+
+
+@pytest.mark.full
 def test_rejoins_that_copy_first_survive_faults():
     ended = simulate("--seed", 6, "--rough", "--focus", "early copy", "--focus", "rejoin-node", "--trace")
     assert ended.returncode == 0, ended.stdout + ended.stderr
