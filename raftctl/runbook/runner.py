@@ -691,7 +691,10 @@ def _execute(run: Run, journal: Journal, lock: ClusterLock) -> None:
         run.remember("done")
         if run.runbook.lacks_proof():
             run.session.exit_code = ExitCode.DEGRADED
-        run.write("run_ended", outcome="done", exit_code=int(run.session.exit_code), receipt=run.runbook.receipt(run))
+        receipt = run.runbook.receipt(run)
+        if "changed" in receipt:  # the cluster may have changed since the plan, and left work that it did not see
+            receipt["changed"] |= run.session.changes.has_changed
+        run.write("run_ended", outcome="done", exit_code=int(run.session.exit_code), receipt=receipt)
     _deliver_receipt(run.session, run.runbook, journal)
 
 

@@ -130,11 +130,10 @@ class Drain(Runbook):
         self.state.handed_to, summary = drain(run, self.node)
         return summary
 
-    def receipt(self, run: Run) -> Facts:
+    def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         should_campaign = self.params.undo
         had_other_setting = self.state.campaigned != should_campaign
-        # A restart after the plan switches elections on again, so a run may have work that its plan did not see.
-        changed = had_other_setting or self.state.handed_to is not None or run.session.changes.has_changed
+        changed = had_other_setting or self.state.handed_to is not None
         return {"undo": self.params.undo, "handed_to": self.state.handed_to, "changed": changed}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:

@@ -78,6 +78,17 @@ def test_a_resumed_run_keeps_its_reason_unless_it_gets_a_new_one(toy, first, sec
     assert resume(reason=second).changes.reason == sent
 
 
+@pytest.mark.parametrize("finds_work", [False, True])
+def test_a_resumed_run_reports_work_that_its_plan_did_not_see(toy, capsys, finds_work):
+    toy.receipt = lambda *_: {"changed": False}
+    dead_run(toy)
+    if finds_work:
+        toy.acts["do c"] = lambda run: run.session.changes.begin_on_machine()
+    resume(output=JSON)
+    assert printed(capsys)["changed"] is finds_work
+    assert the_run().records[-1]["receipt"]["changed"] is finds_work
+
+
 def test_tools_are_tried_before_a_resume_but_not_before_an_abort(toy):
     dead_run(toy)
     toy.acts["try c"] = fails("config")
