@@ -237,19 +237,41 @@ def test_a_file_of_a_later_version_is_left_alone_and_reported(make_cluster):
     node.start()
 
 
-def test_the_only_voter_without_its_identity_is_restored_from_a_backup(make_cluster, tmp_path):
+def words_after(program, step, **values):
+    """Return the arguments of the command with which a step ends, with the values for its placeholders."""
+    return [str(values.get(word, word)) for word in step.partition(f"{program} ")[2].split()]
+
+
+def test_the_only_voter_without_its_identity_keeps_its_keys_if_it_still_runs(make_cluster, tmp_path):
     cluster = make_cluster(1, **QUICK)
     cluster.begin()
     cluster.put("key", b"value")
-    node, backup = cluster[1], tmp_path / "saved.raftbackup"
-    cluster.raftctl("backup", "save", str(backup))
-    assert node.terminate() == 0
+    node = cluster[1]
+    values = {"node.toml": node.config, "FILE": tmp_path / "saved.raftbackup"}
     identity = node.data / "identity.json"
+    node.pause()  # so that it does not replace the file before it is inspected
     identity.write_bytes(identity.read_bytes().replace(b"demo", b"dfmo"))
-    _, move, restore = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document["next"]
-    subprocess.run(shlex.split(move.removesuffix(", and keep that")), check=True)
-    words = restore.partition("raft-engine ")[2].split()
-    cluster.raft_engine(*({"node.toml": node.config, "FILE": backup}.get(word, word) for word in words))
+    _, save, move, restore = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document["next"]
+    node.resume()
+    cluster.raftctl(*words_after("raftctl", save, **values))
+    assert node.terminate() == 0
+    subprocess.run(shlex.split(move.partition(": ")[2]), check=True)
+    cluster.raft_engine(*words_after("raft-engine", restore, **values))
+    node.start()
+    assert node.read("key") == b"value"
+
+
+def test_the_only_voter_with_the_identity_of_another_node_keeps_its_keys(make_cluster, tmp_path):
+    cluster = make_cluster(1, **QUICK)
+    cluster.begin()
+    cluster.put("key", b"value")
+    node = cluster[1]
+    assert node.terminate() == 0
+    values = {"node.toml": node.config, "FILE": tmp_path / "saved.raftbackup"}
+    shutil.copy(stopped(make_cluster).data / "identity.json", node.data)
+    _, save, restore = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document["next"]
+    cluster.raft_engine(*words_after("raft-engine", save, **values))
+    cluster.raft_engine(*words_after("raft-engine", restore, **values), "--confirm", "demo")
     node.start()
     assert node.read("key") == b"value"
 

@@ -171,19 +171,25 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     rescue = _key_rescue(directory, commands.saved_keys)
     if membership is None or _can_rejoin(node_id, membership):
         return _rejoin_steps(kinds, parts, node, commands, rescue)
-    return _steps_without_rejoin(kinds, parts, node, membership, commands, rescue)
+    return _steps_without_rejoin(kinds, parts, node_id, membership, commands, rescue)
 
 
 def _steps_without_rejoin(
-    kinds: set[Kind], parts: set[Part], node: str, membership: Membership, commands: _Commands, rescue: _KeyRescue
+    kinds: set[Kind],
+    parts: set[Part],
+    node_id: NodeId | None,
+    membership: Membership,
+    commands: _Commands,
+    rescue: _KeyRescue,
 ) -> list[str]:
     """Return the steps for a voter that the other nodes cannot rebuild."""
     if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT}:
-        return [f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"]
-    if len(membership.voter_ids()) == 1 and Part.IDENTITY in parts:
+        return [f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node_id}"]
+    if len(membership.voter_ids()) == 1 and node_id is None:
         return [
-            "this node is the only voter, and its keys cannot be saved without its identity:",
-            f"{commands.move_away}, and keep that",
+            "this node is the only voter, and without its identity only its running process can save its keys:",
+            "if it still runs, do this first: raftctl backup save FILE",
+            f"stop it, and move its directory aside: {commands.move_away}",
             f"then restore the newest backup: {command_line(_NEW_CLUSTER_FROM, 'FILE')}",
         ]
     if len(membership.voter_ids()) == 1:
