@@ -10,8 +10,10 @@ allocator fill up in it.
 from __future__ import annotations
 
 import os
+import re
 import statistics
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import combinations, pairwise
 from pathlib import Path
@@ -21,6 +23,8 @@ MINUTE_S: Final = 60.0
 JUDGED_FROM_MINUTES: Final = 30
 """The store's idempotency keys must reach their limit in the first half, which takes 15 minutes at the default rate."""
 MIB: Final = 1024**2
+_FURTHER_WORKER: Final = re.compile(r"raft-[a-z]+-[1-9]\d*")
+"""The name of a thread that is not the first of its pool."""
 
 
 @dataclass(frozen=True)
@@ -75,10 +79,20 @@ def look(pid: int, directory: Path, at_s: float) -> Sample | None:
         open_files = sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
         times = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         rss_mib = int(fields["VmRSS"].split()[0]) / 1024
+        threads = count_threads(pid)
     except OSError, KeyError:  # it has ended, or is a zombie without memory
         return None
     cpu_s = (int(times[11]) + int(times[12])) / os.sysconf("SC_CLK_TCK")
-    return Sample(pid, at_s, rss_mib, open_files, int(fields["Threads"]), disk_bytes(directory) / MIB, cpu_s)
+    return Sample(pid, at_s, rss_mib, open_files, threads, disk_bytes(directory) / MIB, cpu_s)
+
+
+def count_threads(pid: int) -> int:
+    """Count each pool as one thread. A pool grows whenever the machine is busy, but never beyond its limit."""
+    count = 0
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):  # the thread has ended
+            count += not _FURTHER_WORKER.fullmatch((task / "comm").read_text().strip())
+    return count
 
 
 def disk_bytes(directory: Path) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import subprocess
+import sys
 from collections.abc import Callable
 
 import pytest
@@ -150,6 +151,26 @@ def test_this_process_is_seen_with_an_open_file_more(tmp_path):
     assert after.rss_mib > 1
     assert after.threads >= 1
     assert after.cpu_s >= before.cpu_s
+
+
+BUSY_POOLS = """
+import sys, threading
+from raft_engine.common.system.threads import Workers
+
+all_work = threading.Barrier(9)
+for pool in [Workers(4, "raft-worker"), Workers(4, "raft-worker")]:
+    for _ in range(4):
+        pool.submit(all_work.wait)
+all_work.wait()
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+def test_a_pool_counts_as_one_thread_however_busy_it_is(tmp_path):
+    with subprocess.Popen([sys.executable, "-c", BUSY_POOLS], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        assert look(child.pid, tmp_path, 0.0).threads == 3  # the main thread and two pools
 
 
 def test_a_process_that_is_gone_is_not_seen(tmp_path):
