@@ -10,6 +10,7 @@ import os
 import secrets
 import tempfile
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -17,26 +18,31 @@ from msgspec.structs import replace
 
 from raft_engine.build import __version__
 from raft_engine.common.history_keys import HISTORY_PREFIX
-from raft_engine.errors import StorageError
+from raft_engine.errors import Damaged, StorageError
 from raft_engine.kv.disk.disk_store import DiskStore
 from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.lifecycle.kind_guard import format_of_data
-from raft_engine.lifecycle.replay import replayed
+from raft_engine.lifecycle.replay import Replayed, replayed
 from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, LeftOut, encode_backup
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.storage.identity import Identity, load_identity
+from raft_engine.storage.inspect.diagnosis import Part
 from raft_engine.storage.inspect.report import Report
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
-from raft_engine.storage.log_reading import readable_snapshots
+from raft_engine.storage.log_reading import entries_in, readable_snapshots
 from raft_engine.storage.snapshot_format import encode_snapshot
+from raft_engine.types.entry import EntryKind
+from raft_engine.types.ids import NOBODY, UNKNOWN_INCARNATION
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.machine_kind import APPLICATION
-from raft_engine.types.membership import StoredMembership
+from raft_engine.types.membership import EMPTY_MEMBERSHIP, StoredMembership, decode_membership
 from raft_engine.types.snapshot import SnapshotMeta
 
 _TERMS_MAX: Final = 1000
 """The description of a backup records the last entry of at most this many terms."""
+_UNKNOWN_CLUSTER: Final = "unknown"
+_UNKNOWN_CLUSTER_ID: Final = "0" * 32
 
 
 class SavedOffline(NamedTuple):
@@ -70,7 +76,6 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
         StorageFailed, OSError: The disk failed.
     """
     files = Files()
-    identity = _identity_of(directory, files)
     hint = "only the application that embeds the engine can read this data"
     no_keys = StorageError("the directory has no keys; nothing was saved", path=str(directory), hint=hint)
     # Go by the format of the data, and not by the kind of state machine that is recorded for the log. An application
@@ -87,6 +92,7 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
             keys = view.key_count - store.count_with_prefix(HISTORY_PREFIX)
             if not keys:
                 raise no_keys
+            identity = _identity_of(directory, state, files)
             membership = _membership(directory, identity, files)
             description = BackupDescription(
                 cluster=identity.cluster,
@@ -120,17 +126,25 @@ def _write_new_file(path: Path, chunks: Iterable[bytes]) -> None:
         os.fsync(stream.fileno())
 
 
-def _identity_of(directory: Path, files: Files) -> Identity:
-    """Return the identity. A wipe moves the old data into a subdirectory that has no identity of its
-    own. For such data, the identity comes from the parent directory.
-
-    Raises:
-        StorageError: There is no identity.
+def _identity_of(directory: Path, state: Replayed, files: Files) -> Identity:
+    """Return the identity that the backup names. A wipe moves the old data into a subdirectory that has no identity of
+    its own. For such data, the identity comes from the parent directory.
     """
+    if any(problem["part"] == Part.IDENTITY.value for problem in state.problems):
+        return _identity_from_data(directory, state, files)
     found = load_identity(directory, files) or load_identity(directory.resolve().parent, files)
-    if found is None:
-        raise StorageError("the directory's identity file is missing, so its cluster is not known", path=str(directory))
-    return found
+    return found or _identity_from_data(directory, state, files)
+
+
+def _identity_from_data(directory: Path, state: Replayed, files: Files) -> Identity:
+    """Return what the store and the log tell about a node whose identity is lost, or is that of another node."""
+    membership = EMPTY_MEMBERSHIP
+    with suppress(Damaged):  # `state.problems` has this damage
+        for entry in entries_in(directory, files=files):
+            if entry.kind == EntryKind.MEMBERSHIP:
+                membership = decode_membership(entry.data)
+    cluster_id = state.cluster_id or _UNKNOWN_CLUSTER_ID
+    return Identity(_UNKNOWN_CLUSTER, NOBODY, UNKNOWN_INCARNATION, cluster_id=cluster_id, membership=membership)
 
 
 def _membership(directory: Path, identity: Identity, files: Files) -> StoredMembership:

@@ -82,6 +82,7 @@ class Replayed(NamedTuple):
         log_end: The last entry before the first damaged place in the log.
         problems: The damage in the directory, as `inspect` reports it.
         left_out: The damaged keys that the state lacks, if any.
+        cluster_id: The cluster that the files of the key-value store name, or "".
     """
 
     machine: StateMachine
@@ -90,6 +91,7 @@ class Replayed(NamedTuple):
     log_end: LogId
     problems: list[Report]
     left_out: LeftOut | None
+    cluster_id: str
 
     @property
     def last(self) -> LogId:
@@ -192,6 +194,7 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
             log_end=log_end,
             problems=report["problems"],
             left_out=None if gaps is None else gaps.left_out,
+            cluster_id=(report["state_machine"] or {}).get("cluster_id", ""),
         )
 
 

@@ -28,6 +28,7 @@ REBUILD_NODE_HINT: Final = Hint(
 NEW_INCARNATION_HINT: Final = Hint(
     "let the node return with a new incarnation: move this directory away (add .lost to its name), start the node with an empty one",
     run("then", "raftctl rejoin-node NODE"),
+    "if the cluster has fewer than three voters, follow the steps of raft-engine inspect instead",
     _OTHER_WAYS,
 )
 

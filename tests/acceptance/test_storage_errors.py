@@ -12,9 +12,13 @@ import shlex
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
+from raft_engine.storage.backup_format import BackupReader
+from raft_engine.storage.identity import Identity, encode_identity
+from raft_engine.types.levels import LEVEL
 from tests.acceptance.cluster import QUICK, ROOT, Cluster, Node, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.mounts import failing_calls, injected, make_larger, make_read_only, small_disk
@@ -242,36 +246,42 @@ def words_after(program, step, **values):
     return [str(values.get(word, word)) for word in step.partition(f"{program} ")[2].split()]
 
 
-def test_the_only_voter_without_its_identity_keeps_its_keys_if_it_still_runs(make_cluster, tmp_path):
+def alter(identity):
+    identity.write_bytes(identity.read_bytes().replace(b"demo", b"dfmo"))
+
+
+def replace_with_that_of_another_node(identity):
+    other = Identity("other", 2, "e" * 32, cluster_id="f" * 32, log_created=True)
+    identity.write_bytes(encode_identity(other))
+
+
+@pytest.mark.parametrize("spoil", [alter, Path.unlink, replace_with_that_of_another_node])
+def test_a_crashed_only_voter_without_its_identity_keeps_its_keys(make_cluster, tmp_path, spoil):
     cluster = make_cluster(1, **QUICK)
     cluster.begin()
     cluster.put("key", b"value")
     node = cluster[1]
+    cluster_id = node.status()["cluster_id"]
+    assert node.post("/v1/trigger/snapshot", wait="60s").status_code == 200
+    cluster.put("later", b"value")
+    node.kill()
+    spoil(node.data / "identity.json")
     values = {"node.toml": node.config, "FILE": tmp_path / "saved.raftbackup"}
-    identity = node.data / "identity.json"
-    node.pause()  # so that it does not replace the file before it is inspected
-    identity.write_bytes(identity.read_bytes().replace(b"demo", b"dfmo"))
-    _, save, move, restore = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document["next"]
-    node.resume()
-    cluster.raftctl(*words_after("raftctl", save, **values))
-    assert node.terminate() == 0
-    subprocess.run(shlex.split(move.partition(": ")[2]), check=True)
+    *_, save, move, restore = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document["next"]
+    cluster.raft_engine(*words_after("raft-engine", save, **values))
+    with values["FILE"].open("rb") as file:
+        about = BackupReader(file.read, "backup").description
+    assert (about.cluster_id, about.membership.membership.level) == (cluster_id, LEVEL)
+    subprocess.run(shlex.split(move.removesuffix(", and keep that")), check=True)
     cluster.raft_engine(*words_after("raft-engine", restore, **values))
     node.start()
-    assert node.read("key") == b"value"
+    assert (node.read("key"), node.read("later")) == (b"value", b"value")
 
 
-def test_the_only_voter_with_the_identity_of_another_node_keeps_its_keys(make_cluster, tmp_path):
-    cluster = make_cluster(1, **QUICK)
-    cluster.begin()
-    cluster.put("key", b"value")
-    node = cluster[1]
+def test_a_clean_stop_repairs_the_identity(make_cluster):
+    node = alone(make_cluster)
+    alter(node.data / "identity.json")
     assert node.terminate() == 0
-    values = {"node.toml": node.config, "FILE": tmp_path / "saved.raftbackup"}
-    shutil.copy(stopped(make_cluster).data / "identity.json", node.data)
-    _, save, restore = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document["next"]
-    cluster.raft_engine(*words_after("raft-engine", save, **values))
-    cluster.raft_engine(*words_after("raft-engine", restore, **values), "--confirm", "demo")
     node.start()
     assert node.read("key") == b"value"
 

@@ -206,6 +206,16 @@ def test_the_identity_of_another_cluster_is_a_lost_vote(copy_of, inspected):
     assert [(problem["part"], problem["kind"]) for problem in inspected(path, 14)["problems"]] == [("identity", "lost_vote")]
 
 
+@pytest.mark.parametrize("content", [b"", b"{}"])
+def test_a_backup_needs_no_identity(copy_of, tmp_path, content):
+    path = copy_of("saved")
+    with_identity = save_offline(path, tmp_path / "first")
+    (path / "identity.json").write_bytes(content)
+    saved = save_offline(path, tmp_path / "second")
+    assert saved._replace(problems=[]) == with_identity
+    assert [problem["part"] for problem in saved.problems] == ["identity"]
+
+
 def test_a_snapshot_with_the_content_of_another_is_refused(copy_of, inspected):
     path = copy_of("saved")
     (point,) = (path / "snapshots").iterdir()

@@ -150,6 +150,8 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     """
     kinds = {Kind(problem["kind"]) for problem in problems}
     parts = {Part(problem["part"]) for problem in problems}
+    if Part.IDENTITY in parts:
+        node_id = None  # the file may be that of another node
     node = str(node_id) if node_id is not None else "NODE"
     commands = _commands_for(directory)
     if Kind.UNREADABLE in kinds:
@@ -171,29 +173,26 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     rescue = _key_rescue(directory, commands.saved_keys)
     if membership is None or _can_rejoin(node_id, membership):
         return _rejoin_steps(kinds, parts, node, commands, rescue)
-    return _steps_without_rejoin(kinds, parts, node_id, membership, commands, rescue)
+    return _steps_without_rejoin(kinds, parts, node, membership, commands, rescue)
 
 
 def _steps_without_rejoin(
-    kinds: set[Kind],
-    parts: set[Part],
-    node_id: NodeId | None,
-    membership: Membership,
-    commands: _Commands,
-    rescue: _KeyRescue,
+    kinds: set[Kind], parts: set[Part], node: str, membership: Membership, commands: _Commands, rescue: _KeyRescue
 ) -> list[str]:
     """Return the steps for a voter that the other nodes cannot rebuild."""
     if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT}:
-        return [f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node_id}"]
-    if len(membership.voter_ids()) == 1 and node_id is None:
-        return [
-            "this node is the only voter, and without its identity only its running process can save its keys:",
-            "if it still runs, do this first: raftctl backup save FILE",
-            f"stop it, and move its directory aside: {commands.move_away}",
-            f"then restore the newest backup: {command_line(_NEW_CLUSTER_FROM, 'FILE')}",
-        ]
+        return [f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"]
     if len(membership.voter_ids()) == 1:
-        return ["this node is the only voter, so no other voter has its data:", rescue.save, rescue.restore]
+        only_voter = "this node is the only voter, so no other voter has its data:"
+        if Part.IDENTITY not in parts:
+            return [only_voter, rescue.save, rescue.restore]
+        return [
+            only_voter,
+            "if it still runs, stop it and inspect again, because a clean stop repairs the identity",
+            rescue.save,
+            f"{commands.move_away}, and keep that",
+            rescue.restore,
+        ]
     return [
         "the other voter has no quorum alone, so it cannot rebuild this node:",
         "stop both nodes, then follow docs/disaster.md: raftctl recover plan",
