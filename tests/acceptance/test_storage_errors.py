@@ -255,14 +255,18 @@ def replace_with_that_of_another_node(identity):
     identity.write_bytes(encode_identity(other))
 
 
+@pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize("spoil", [alter, Path.unlink, replace_with_that_of_another_node])
-def test_a_crashed_only_voter_without_its_identity_keeps_its_keys(make_cluster, tmp_path, spoil):
+def test_a_crashed_only_voter_without_its_identity_keeps_its_keys(make_cluster, tmp_path, spoil, has_snapshot):
     cluster = make_cluster(1, **QUICK)
     cluster.begin()
     cluster.put("key", b"value")
     node = cluster[1]
-    cluster_id = node.status()["cluster_id"]
-    assert node.post("/v1/trigger/snapshot", wait="60s").status_code == 200
+    right_ids = [node.status()["cluster_id"]]
+    if has_snapshot:
+        assert node.post("/v1/trigger/snapshot", wait="60s").status_code == 200
+    else:
+        right_ids.append("0" * 32)  # the database names its cluster only once it has stored a write
     cluster.put("later", b"value")
     node.kill()
     spoil(node.data / "identity.json")
@@ -271,7 +275,8 @@ def test_a_crashed_only_voter_without_its_identity_keeps_its_keys(make_cluster, 
     cluster.raft_engine(*words_after("raft-engine", save, **values))
     with values["FILE"].open("rb") as file:
         about = BackupReader(file.read, "backup").description
-    assert (about.cluster_id, about.membership.membership.level) == (cluster_id, LEVEL)
+    assert about.cluster_id in right_ids
+    assert about.membership.membership.level == LEVEL
     subprocess.run(shlex.split(move.removesuffix(", and keep that")), check=True)
     cluster.raft_engine(*words_after("raft-engine", restore, **values))
     node.start()

@@ -438,7 +438,8 @@ class _Inspection:
         problem_count = len(self.problems)
         if (identity := self.found_identity) is not None:
             check = partial(check_vote, self._path, identity.incarnation, self._files)
-            self._attempt(Part.HARD_STATE, self._path / HARD_STATE_NAME, check)
+            at_fault = Part.IDENTITY if self._is_unknown_member() else Part.HARD_STATE
+            self._attempt(at_fault, self._path / HARD_STATE_NAME, check)
         is_vote_right = len(self.problems) == problem_count
         if is_vote_right:
             self._attempt(Part.LOG, directory, partial(check_generation, self._path, self._files))
