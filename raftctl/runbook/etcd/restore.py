@@ -511,9 +511,11 @@ class EtcdRestore(Runbook):
                     failed[node] = error
 
         if run.has_begun("load"):
-            # Stop all of them before any gets its old data, because the others could still form the new cluster.
-            try_on_each(stopped_by_run, lambda node: self._driver(run, node).stop())
-            try_on_each(stopped_by_run, lambda node: self._act(run, node, "restore"))
+            # The other members have their old data, and may be the quorum of an old cluster that is back.
+            loaded = [node for node in stopped_by_run if node not in self.state.never_loaded]
+            # Stop all of them before any gets its old data, because the rest could still form the new cluster.
+            try_on_each(loaded, lambda node: self._driver(run, node).stop())
+            try_on_each(loaded, lambda node: self._act(run, node, "restore"))
         if _person_may_have_loaded(run):
             request = "stop it, and put its old data back"
             try_on_each(stopped_by_hand, lambda node: self._act(run, node, "stop restore", request))
@@ -564,6 +566,9 @@ class EtcdRestore(Runbook):
 
     def _act(self, run: Run, node: int, verbs: str, request: str = "") -> None:
         """Let a member's driver carry out `verbs`, such as "stop load start". `request` words them for a person."""
+        if "load" in verbs.split() and node in self.state.never_loaded:
+            self.state.never_loaded = [other for other in self.state.never_loaded if other != node]
+            run.save()
         driver = self._driver(run, node)
         archive = _archives(run) / f"{node}.tar"
         driver.act(verbs, f"go to {driver.machine}: {request}", retired=self.state.retired, archive=archive)

@@ -123,6 +123,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
         backup: The snapshot of the old cluster, at `saved_revision`.
         snapshot: The snapshot from which the new data was made, at `snapshot_revision`.
         stopping: The members whose driver was told to stop them.
+        never_loaded: The members that neither a driver nor a person was told to load.
         returned: The members that have answered for the old cluster after the stop.
         serves: Whether a member has answered for the new cluster.
         back: The members that an undo has put back.
@@ -144,6 +145,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
     snapshot: str | None = None
     snapshot_revision: int | None = None
     stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")  # stored as `stopping_1`, `stopping_2`, …
+    never_loaded: list[int] = msgspec.field(default=[])
     returned: list[int] = msgspec.field(default=[])
     serves: bool = False
     back: list[int] = msgspec.field(default=[])
@@ -248,6 +250,7 @@ def _first_state(
         initial_cluster=initial_cluster_of(params.members[node] for node in sorted(params.members)),
         revision=_new_revision(params, known_revision, earlier),
         running=[*running],
+        never_loaded=sorted(params.members),
         old_id=session.etcd.identity.id,
         known_revision=known_revision,
         had_quorum=observed.quorum.reached,
