@@ -32,7 +32,9 @@ def test_a_restore_keeps_the_writes_of_an_old_cluster_that_returned_and_went_off
 def test_an_abort_does_not_stop_the_old_cluster_that_it_keeps(tmp_path: Path):
     lab = play(tmp_path, Case("survivor", "command", "load-cp1-1", "killed", "started-by-hand", "abort"))
     abort = lab.log.partition("raftctl runs abort")[2]
-    assert re.findall(r"/(cp\d)/etcd.yaml.stopped sh \S+ stop", abort) == ["cp1"]
+    assert re.findall(r"/(cp\d)/etcd.yaml.stopped sh \S+ (\w+)", abort) == [
+        ("cp1", verb) for verb in ("stop", "restore", "start")
+    ]
 
 
 def test_a_restore_goes_on_without_its_snapshot_only_with_an_override(tmp_path: Path):

@@ -355,11 +355,17 @@ class EtcdRestore(Runbook):
         The member is stopped again unless this process has seen it stopped, because it may have been started
         meanwhile.
         """
+        self._note_load(run, node)
         driver = self._driver(run, node)
         if not driver.has_stopped or driver.machine.listens():
             driver.stop()
         self._act(run, node, "load")
         self._loaded.add(node)
+
+    def _note_load(self, run: Run, node: int) -> None:
+        """Record that an undo has to put this member back, even if it answers."""
+        self.state.never_loaded = [other for other in self.state.never_loaded if other != node]
+        run.save()
 
     def _start(self, run: Run) -> str:
         """Start the members that do not serve the new cluster yet, and wait until all of them do.
@@ -377,6 +383,7 @@ class EtcdRestore(Runbook):
         for node in to_start:
             self._act(run, node, "start")
         for node in by_hand:
+            self._note_load(run, node)
             self._act(run, node, "stop load start", "stop it, load its data, and start it")
 
         def still_not_serving() -> list[int]:
@@ -467,7 +474,10 @@ class EtcdRestore(Runbook):
 
         should_run = {*state.running, *self._returned(run, answers)}
         already_put_back = state.back  # by an earlier attempt
-        stopped_by_run = [node for node in driven if node in state.stopping and node not in already_put_back]
+        # These members were started again with their old data, and may be the quorum of the old cluster.
+        serving_as_before = [node for node in state.never_loaded if node in answers and "stop" in run.progress.done]
+        need_no_undo = {*already_put_back, *serving_as_before}
+        stopped_by_run = [node for node in driven if node in state.stopping and node not in need_no_undo]
         stopped_by_hand = self._possibly_stopped_by_hand(run, answering=answers)
 
         failed = self._carry_out_undo(run, stopped_by_run, stopped_by_hand, should_run)
@@ -511,11 +521,9 @@ class EtcdRestore(Runbook):
                     failed[node] = error
 
         if run.has_begun("load"):
-            # The other members have their old data, and may be the quorum of an old cluster that is back.
-            loaded = [node for node in stopped_by_run if node not in self.state.never_loaded]
-            # Stop all of them before any gets its old data, because the rest could still form the new cluster.
-            try_on_each(loaded, lambda node: self._driver(run, node).stop())
-            try_on_each(loaded, lambda node: self._act(run, node, "restore"))
+            # Stop all of them before any gets its old data, because the others could still form the new cluster.
+            try_on_each(stopped_by_run, lambda node: self._driver(run, node).stop())
+            try_on_each(stopped_by_run, lambda node: self._act(run, node, "restore"))
         if _person_may_have_loaded(run):
             request = "stop it, and put its old data back"
             try_on_each(stopped_by_hand, lambda node: self._act(run, node, "stop restore", request))
@@ -566,9 +574,6 @@ class EtcdRestore(Runbook):
 
     def _act(self, run: Run, node: int, verbs: str, request: str = "") -> None:
         """Let a member's driver carry out `verbs`, such as "stop load start". `request` words them for a person."""
-        if "load" in verbs.split() and node in self.state.never_loaded:
-            self.state.never_loaded = [other for other in self.state.never_loaded if other != node]
-            run.save()
         driver = self._driver(run, node)
         archive = _archives(run) / f"{node}.tar"
         driver.act(verbs, f"go to {driver.machine}: {request}", retired=self.state.retired, archive=archive)

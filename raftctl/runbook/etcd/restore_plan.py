@@ -123,7 +123,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
         backup: The snapshot of the old cluster, at `saved_revision`.
         snapshot: The snapshot from which the new data was made, at `snapshot_revision`.
         stopping: The members whose driver was told to stop them.
-        never_loaded: The members that neither a driver nor a person was told to load.
+        never_loaded: The members whose load has not begun, either by a driver or by a person.
         returned: The members that have answered for the old cluster after the stop.
         serves: Whether a member has answered for the new cluster.
         back: The members that an undo has put back.
