@@ -201,6 +201,14 @@ def test_a_lost_vote_offers_way_b_only(name, directory):
     assert "--stopped" not in steps
 
 
+@pytest.mark.parametrize(("inside", "typed"), [(".", "."), ("log", "..")])
+def test_the_directory_to_move_away_has_a_name(directory, monkeypatch, inside, typed):
+    remove(directory, "hard_state")
+    monkeypatch.chdir(directory / inside)
+    real = directory.resolve()
+    assert f"mv {real} {real}.lost" in "\n".join(describe(Path(typed))["next"])
+
+
 def test_with_vote_and_entries_lost_the_way_is_b(directory, segment):
     overwrite(segment, 700)
     overwrite(directory / "hard_state", 0, bytes(8192))

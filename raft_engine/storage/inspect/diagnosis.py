@@ -105,7 +105,8 @@ class _Commands(NamedTuple):
 
 def _commands_for(directory: Path) -> _Commands:
     if not here().is_service:
-        place = quote(str(directory))
+        has_name = directory.name not in {"", ".."}
+        place = quote(str(directory if has_name else directory.resolve()))
         return _Commands(
             move_away=f"mv {place} {place}.lost",
             move_state_machine=f"mv {place}/sm {place}/sm.bad",
