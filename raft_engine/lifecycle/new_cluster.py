@@ -30,7 +30,7 @@ from raft_engine.common.system.paths import exists
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
 from raft_engine.lifecycle.kind_guard import check_kind, write_kind_mark
 from raft_engine.lifecycle.replay import replay
-from raft_engine.storage.backup_format import BackupDescription, BackupReader, LeftOut
+from raft_engine.storage.backup_format import UNKNOWN_CLUSTER_ID, BackupDescription, BackupReader, LeftOut
 from raft_engine.storage.directory.new_cluster import Source, StateKind, begin_cluster, join_cluster
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import REPLACEMENT_NAME, finish_replacement, last_replaced, remove_tree
@@ -181,7 +181,7 @@ def begin_with_backup(
     Raises:
         Damaged: The backup is corrupt or incomplete.
         NewerFormat: A later version wrote the backup.
-        WouldLose: The backup has another kind of state. Nothing was changed.
+        WouldLose: The backup has another kind of state, or does not name the cluster to replace. Nothing was changed.
     """
     reader = BackupReader(read, name)
     backup = reader.description
@@ -189,7 +189,7 @@ def begin_with_backup(
     check(backup.membership.membership)
     base = _base_after([backup.last_log_id, _last_entry(site.directory)], site.node_id)
     new_identity = _identity_for_restore(site, identity)
-    replaced_clusters = (_replaced_by_backup(backup, identity),) if replaces else ()
+    replaced_clusters = (_replaced_by_backup(backup, name, identity),) if replaces else ()
     new_cluster_id = cluster_id or secrets.token_hex(CLUSTER_ID_BYTES)
     level = backup.membership.membership.level
     new_identity = msgspec.structs.replace(new_identity, cluster_id=new_cluster_id, replaces=replaced_clusters, level=level)
@@ -232,8 +232,14 @@ def _base_after(ends: list[LogId], node_id: NodeId) -> LogId:
     return LogId(Term(term), node_id, LogIndex(index))
 
 
-def _replaced_by_backup(backup: BackupDescription, identity: Identity | None) -> ReplacedCluster:
+def _replaced_by_backup(backup: BackupDescription, name: str, identity: Identity | None) -> ReplacedCluster:
     """Describe the cluster of a backup, with the boots of its members that this node knows."""
+    if backup.cluster_id == UNKNOWN_CLUSTER_ID:
+        raise WouldLose(
+            "the backup has no cluster id, so the old nodes could not be recognised and stopped; nothing was changed",
+            path=name,
+            hint="stop the old nodes for good yourself, then repeat the command without --replace",
+        )
     known = () if identity is None else identity.known
     boots = tuple(KnownBoot(peer.node_id, peer.incarnation, peer.boot) for peer in known)
     return ReplacedCluster(backup.cluster_id, boots, backup.last_log_id)

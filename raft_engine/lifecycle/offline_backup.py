@@ -24,7 +24,7 @@ from raft_engine.kv.disk.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.lifecycle.kind_guard import format_of_data
 from raft_engine.lifecycle.replay import Replayed, replayed
-from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, LeftOut, encode_backup
+from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, UNKNOWN_CLUSTER_ID, BackupDescription, LeftOut, encode_backup
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.storage.identity import Identity, load_identity
 from raft_engine.storage.inspect.diagnosis import Part
@@ -42,7 +42,6 @@ from raft_engine.types.snapshot import SnapshotMeta
 _TERMS_MAX: Final = 1000
 """The description of a backup records the last entry of at most this many terms."""
 _UNKNOWN_CLUSTER: Final = "unknown"
-_UNKNOWN_CLUSTER_ID: Final = "0" * 32
 
 
 class SavedOffline(NamedTuple):
@@ -143,7 +142,7 @@ def _identity_from_data(directory: Path, state: Replayed, files: Files) -> Ident
         for entry in entries_in(directory, files=files):
             if entry.kind == EntryKind.MEMBERSHIP:
                 membership = decode_membership(entry.data)
-    cluster_id = state.cluster_id or _UNKNOWN_CLUSTER_ID
+    cluster_id = state.cluster_id or UNKNOWN_CLUSTER_ID
     return Identity(_UNKNOWN_CLUSTER, NOBODY, UNKNOWN_INCARNATION, cluster_id=cluster_id, membership=membership)
 
 

@@ -48,6 +48,8 @@ DESCRIPTION_BYTES_MAX: Final = 1024 * 1024
 LEFT_OUT_BYTES_MAX: Final = 512 * 1024
 OFFLINE_SNAPSHOT: Final = "offline-"
 """The prefix of the snapshot id in a backup that was made from the directory of a stopped node."""
+UNKNOWN_CLUSTER_ID: Final = "0" * 32
+"""The cluster id in a backup of a directory in which no readable file names the cluster."""
 _MAGIC: Final = b"RAFTBKUP"
 _UNPACKED_BY: Final = {
     b"\x1f\x8b": "gunzip",

@@ -277,6 +277,13 @@ def test_a_backup_comes_through_a_pipe_and_may_replace_its_cluster(tmp_path, con
     assert [replaced.cluster_id for replaced in load_identity(directory, Files()).replaces] == ["a" * 32]
 
 
+def test_a_backup_without_a_cluster_id_cannot_replace_its_cluster(tmp_path, config, directory, capsys):
+    backup = write_backup(tmp_path / "demo.raftbackup", cluster_id="0" * 32)
+    restore = ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED]
+    assert "without --replace" in refused(tmp_path, capsys, [*restore, "--replace"], 5)
+    assert main(restore) == 0
+
+
 def test_two_clusters_out_of_one_backup_have_nothing_in_common(tmp_path, config, monkeypatch):
     backup = write_backup(tmp_path / "demo.raftbackup")
     seen = []
