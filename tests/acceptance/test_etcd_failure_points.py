@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 import re
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from raftctl.client.listening import accepts_connections
+from raftctl.runbook.etcd.restore import EtcdRestore
+from tests.acceptance import etcd_faults
 from tests.acceptance.etcd_cluster import YES, EtcdCluster, needs_etcdutl
 from tests.acceptance.etcd_failure_points import Case, Lab, play
 
@@ -35,6 +38,23 @@ def test_an_abort_does_not_stop_the_old_cluster_that_it_keeps(tmp_path: Path):
     assert re.findall(r"/(cp\d)/etcd.yaml.stopped sh \S+ (\w+)", abort) == [
         ("cp1", verb) for verb in ("stop", "restore", "start")
     ]
+
+
+def record_no_load(folder: Path):
+    """Make raftctl act like 0.9.0, which does not update `never_loaded` when it resumes a run."""
+    etcd_faults.plant(folder)
+    EtcdRestore._note_load = lambda *_: None
+
+
+def test_an_abort_sees_the_restored_cluster_although_the_journal_lacks_the_loads(tmp_path: Path):
+    with Lab(tmp_path, Case("restore", "command", "load-cp3-1", "killed")) as lab:
+        lab.prepare()
+        (tmp_path / "fault.load-cp3-1").write_text("killed", "utf-8")
+        lab.type(lab.line, partial(record_no_load, tmp_path))
+        lab.happen("started-by-hand")
+        lab.settle(3)
+        code, printed = lab.type(f"runs abort {lab.first_run().run_id}")
+        assert (code, "may have accepted writes" in printed) == (9, True), lab.log
 
 
 def test_a_restore_goes_on_without_its_snapshot_only_with_an_override(tmp_path: Path):

@@ -474,8 +474,9 @@ class EtcdRestore(Runbook):
 
         should_run = {*state.running, *self._returned(run, answers)}
         already_put_back = state.back  # by an earlier attempt
+        in_old_cluster = [node for node, cluster in answers.items() if cluster != self._new_cluster_id]
         # These members were started again with their old data, and may be the quorum of the old cluster.
-        serving_as_before = [node for node in state.never_loaded if node in answers and "stop" in run.progress.done]
+        serving_as_before = [node for node in state.never_loaded if node in in_old_cluster and "stop" in run.progress.done]
         need_no_undo = {*already_put_back, *serving_as_before}
         stopped_by_run = [node for node in driven if node in state.stopping and node not in need_no_undo]
         stopped_by_hand = self._possibly_stopped_by_hand(run, answering=answers)
