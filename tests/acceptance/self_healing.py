@@ -27,6 +27,7 @@ from pathlib import Path
 
 from tests.acceptance.cluster import DEADLINE_S, Load, missing, wait_until
 from tests.acceptance.lived_in import LivedIn
+from tests.kv.database_files import execute
 
 SURE = ("--yes", "--confirm", "orders", "-o", "json")
 FIX = ("doctor", "--fix", "--rebuild-interval", "0")
@@ -43,6 +44,8 @@ def flipped_bit(cluster, node, rng):
     """In a page of a table of the database, which a restart makes the node read from the disk."""
     node.terminate()
     database = max((node.data / "sm").glob("state-*.db"), key=lambda path: int(path.stem.removeprefix("state-")))
+    # A stop during a scrub leaves the write-ahead log, whose pages would replace the damaged one.
+    execute(database, "PRAGMA wal_checkpoint(TRUNCATE)")
     data = bytearray(database.read_bytes())
     data[rng.choice([at for at in range(_PAGE_BYTES, len(data)) if data.startswith(b"vvvv", at)])] ^= 1 << rng.randrange(8)
     database.write_bytes(data)
