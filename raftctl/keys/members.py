@@ -51,7 +51,7 @@ class Members(Endpoints):
         """The URLs that have answered a probe, and have not failed since."""
         self._reached_at: dict[int, str] = {}
         self._advertised_by: dict[str, int] = {}
-        """The node that has named each URL as its own. Unlike in `_reached_at`, no such URL is a balancer's."""
+        """The node that has answered at each URL and named it as its own. No such URL is a balancer's."""
         self.leader = 0
         self.silent: dict[str, bool] = {}
         self.is_long_running = False
@@ -191,7 +191,8 @@ class Members(Endpoints):
         self.note_revision(status.cluster_id, index_of(status.applied), self._now())
         self.statuses[status.node_id] = status
         self._reached_at[status.node_id] = url
-        self._advertised_by[status.advertised.management.rstrip("/")] = status.node_id
+        if status.advertised.management.rstrip("/") == url:  # from here, a node's address may lead to another node
+            self._advertised_by[url] = status.node_id
         newest = self._known.newest.get(self._identity.id, status)
         if status.term >= newest.term and (status.leader or url == self._reached_at.get(self.leader)):
             self.leader = status.leader or 0  # a request that names a dead leader never passes a balancer

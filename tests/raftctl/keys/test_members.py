@@ -67,6 +67,16 @@ def test_a_write_without_a_leader_names_each_node_so_that_none_holds_it(cluster,
     assert named == [*map(str, asked(cluster))] == ["1", "2", "3"]
 
 
+def test_a_write_names_no_node_whose_address_leads_to_another_node(cluster, client):
+    """In the container of node 2, the loopback address that node 1 advertises for the host leads to node 2."""
+    cluster.moved = {1: cluster.address(2), 2: cluster.address(7), 3: cluster.address(8)}
+    cluster.nodes[1]["advertised"], cluster.nodes[2]["advertised"] = cluster.moved[1], cluster.moved[2]
+    cluster.lead(2)
+    put(client)
+    assert asked(cluster) == [2]
+    assert [headers.get("x-raft-node") for headers in cluster.headers if "idempotency-key" in headers] == [None]
+
+
 @pytest.mark.slow
 def test_no_write_of_a_runbook_is_refused(cluster, raftctl, refusals):
     raftctl("rejoin-node 3 --yes --confirm demo")
