@@ -57,6 +57,22 @@ def test_an_abort_sees_the_restored_cluster_although_the_journal_lacks_the_loads
         assert (code, "may have accepted writes" in printed) == (9, True), lab.log
 
 
+def test_a_restored_cluster_that_was_started_during_the_load_stays_when_its_members_are_down(tmp_path: Path):
+    with Lab(tmp_path, Case("restore", "command", "load-cp3-1", "killed")) as lab:
+        lab.prepare()
+        lab.break_run()
+        lab.happen("started-by-hand")
+        lab.settle(3)
+        abort = f"runs abort {lab.first_run().run_id}"
+        assert lab.type(abort)[0] == 9, lab.log
+        lab.power_off(1, 2, 3)
+        for node in (1, 2, 3):
+            (tmp_path / f"cp{node}/off").unlink(missing_ok=True)
+        code, printed = lab.type(abort)
+        assert (code, "may have accepted writes" in printed) == (9, True), lab.log
+        assert not [*tmp_path.glob("cp*/data/undone-*")]
+
+
 def test_a_restore_goes_on_without_its_snapshot_only_with_an_override(tmp_path: Path):
     with Lab(tmp_path, Case("restore", "command", "stream-snapshot", "fails-after")) as lab:
         lab.prepare()

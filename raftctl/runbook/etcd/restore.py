@@ -428,7 +428,7 @@ class EtcdRestore(Runbook):
     def why_final(self, run: Run) -> str:
         """Return why no undo is possible, from the records alone and without asking a member, or an empty string."""
         has_served = self.state.serves or any(cluster == self._new_cluster_id for _node, cluster in self._sighted(run))
-        if has_served and run.has_begun("start") and self._successor(run) is None:
+        if has_served and self._successor(run) is None:
             return _SERVES
         return ""
 
@@ -438,7 +438,7 @@ class EtcdRestore(Runbook):
         Raises:
             CtlError: A login did not finish, so it is unknown which cluster a member serves.
         """
-        if self._successor(run) is not None or not run.has_begun("start"):
+        if self._successor(run) is not None or not run.has_begun("load"):  # a person may start the loaded members
             return None
         if self._serves_after_election(run):
             return _SERVES
