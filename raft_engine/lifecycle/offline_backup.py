@@ -25,7 +25,9 @@ from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.lifecycle.kind_guard import format_of_data
 from raft_engine.lifecycle.replay import Replayed, replayed
 from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, UNKNOWN_CLUSTER_ID, BackupDescription, LeftOut, encode_backup
+from raft_engine.storage.directory.wipe_plans import age_of
 from raft_engine.storage.files import FILE_MODE, Files
+from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
 from raft_engine.storage.identity import Identity, load_identity
 from raft_engine.storage.inspect.diagnosis import Part
 from raft_engine.storage.inspect.report import Report
@@ -126,13 +128,23 @@ def _write_new_file(path: Path, chunks: Iterable[bytes]) -> None:
 
 
 def _identity_of(directory: Path, state: Replayed, files: Files) -> Identity:
-    """Return the identity that the backup names. A wipe moves the old data into a subdirectory that has no identity of
-    its own. For such data, the identity comes from the parent directory.
-    """
+    """Return the identity that the backup names."""
     if any(problem["part"] == Part.IDENTITY.value for problem in state.problems):
         return _identity_from_data(directory, state, files)
-    found = load_identity(directory, files) or load_identity(directory.resolve().parent, files)
+    found = load_identity(directory, files) or _identity_of_wiped(directory.resolve(), state, files)
     return found or _identity_from_data(directory, state, files)
+
+
+def _identity_of_wiped(retired: Path, state: Replayed, files: Files) -> Identity | None:
+    """Return the identity of the node whose wipe has retired this data, unless the node has changed its cluster since.
+
+    A wipe leaves the identity in the parent directory. A change of cluster retires it, into a later subdirectory.
+    """
+    identity = load_identity(retired.parent, files)
+    if identity is not None and state.cluster_id:
+        return identity if identity.cluster_id == state.cluster_id else None
+    replaced = retired.parent.glob(f"retired-*/{IDENTITY_NAME}")
+    return None if any(age_of(path.parent.name) > age_of(retired.name) for path in replaced) else identity
 
 
 def _identity_from_data(directory: Path, state: Replayed, files: Files) -> Identity:

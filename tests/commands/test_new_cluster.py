@@ -29,6 +29,7 @@ from raft_engine.lifecycle import joining
 from raft_engine.recipes.definition.calls import encode_call
 from raft_engine.recipes.versions.announcing import REPORT, TIME_NOTE, Report, entry_of
 from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.storage.backup_format import UNKNOWN_CLUSTER_ID, BackupReader
 from raft_engine.storage.directory import replacement
 from raft_engine.storage.directory.audit_file import FILE_NAME as AUDIT_NAME
 from raft_engine.storage.directory.data_dir import DataDir
@@ -282,6 +283,20 @@ def test_a_backup_without_a_cluster_id_cannot_replace_its_cluster(tmp_path, conf
     restore = ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED]
     assert "without --replace" in refused(tmp_path, capsys, [*restore, "--replace"], 5)
     assert main(restore) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("named_by_store", ["", "c1"])
+def test_data_that_was_wiped_before_a_new_cluster_is_not_saved_as_its_data(tmp_path, config, directory, named_by_store):
+    with closing(DiskStore(directory / "sm", cluster_id=lambda: named_by_store)) as store:
+        store.apply([make_entry(Term(1), NodeId(1), LogIndex(10), EntryKind.NORMAL, encode_put(b"key", b""))])
+        store.flush()
+    assert main(["wipe", str(directory), "--recover-until", "T5-N1.60", *NAMED]) == 0
+    [wiped] = directory.glob("retired-*")
+    assert main(["new-cluster", "--config", str(config), "--from", str(write_backup(tmp_path / "old")), *NAMED]) == 0
+    assert main(["backup", str(wiped), str(tmp_path / "wiped")]) == 0
+    with (tmp_path / "wiped").open("rb") as file:
+        assert BackupReader(file.read, "wiped").description.cluster_id == (named_by_store or UNKNOWN_CLUSTER_ID)
 
 
 def test_two_clusters_out_of_one_backup_have_nothing_in_common(tmp_path, config, monkeypatch):
