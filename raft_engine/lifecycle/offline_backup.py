@@ -25,9 +25,9 @@ from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.lifecycle.kind_guard import format_of_data
 from raft_engine.lifecycle.replay import Replayed, replayed
 from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, UNKNOWN_CLUSTER_ID, BackupDescription, LeftOut, encode_backup
-from raft_engine.storage.directory.wipe_plans import age_of
+from raft_engine.storage.directory.wipe_plans import read_note
 from raft_engine.storage.files import FILE_MODE, Files
-from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
+from raft_engine.storage.generations import read_generation
 from raft_engine.storage.identity import Identity, load_identity
 from raft_engine.storage.inspect.diagnosis import Part
 from raft_engine.storage.inspect.report import Report
@@ -136,15 +136,16 @@ def _identity_of(directory: Path, state: Replayed, files: Files) -> Identity:
 
 
 def _identity_of_wiped(retired: Path, state: Replayed, files: Files) -> Identity | None:
-    """Return the identity of the node whose wipe has retired this data, unless the node has changed its cluster since.
+    """Return the identity that a wipe has left in the parent directory, if it is known to belong to the retired data.
 
-    A wipe leaves the identity in the parent directory. A change of cluster retires it, into a later subdirectory.
+    The node may have changed its cluster since. It has not if the store names its cluster, or if it still has the log
+    that this wipe began.
     """
     identity = load_identity(retired.parent, files)
     if identity is not None and state.cluster_id:
         return identity if identity.cluster_id == state.cluster_id else None
-    replaced = retired.parent.glob(f"retired-*/{IDENTITY_NAME}")
-    return None if any(age_of(path.parent.name) > age_of(retired.name) for path in replaced) else identity
+    wipe = read_note(retired, files)
+    return identity if wipe and wipe.retires and wipe.generation == read_generation(retired.parent, files) else None
 
 
 def _identity_from_data(directory: Path, state: Replayed, files: Files) -> Identity:

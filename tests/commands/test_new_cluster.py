@@ -294,6 +294,8 @@ def test_data_that_was_wiped_before_a_new_cluster_is_not_saved_as_its_data(tmp_p
     assert main(["wipe", str(directory), "--recover-until", "T5-N1.60", *NAMED]) == 0
     [wiped] = directory.glob("retired-*")
     assert main(["new-cluster", "--config", str(config), "--from", str(write_backup(tmp_path / "old")), *NAMED]) == 0
+    [replaced] = set(directory.glob("retired-*")) - {wiped}
+    replaced.rename(tmp_path / "moved away")
     assert main(["backup", str(wiped), str(tmp_path / "wiped")]) == 0
     with (tmp_path / "wiped").open("rb") as file:
         assert BackupReader(file.read, "wiped").description.cluster_id == (named_by_store or UNKNOWN_CLUSTER_ID)
