@@ -73,6 +73,30 @@ def test_a_restored_cluster_that_was_started_during_the_load_stays_when_its_memb
         assert not [*tmp_path.glob("cp*/data/undone-*")]
 
 
+@pytest.mark.parametrize("has_check", [True, False])
+def test_an_abort_keeps_the_writes_of_a_restored_cluster_that_no_command_has_seen(tmp_path: Path, has_check):
+    with Lab(tmp_path, Case("restore", "command", "load-cp3-1", "killed")) as lab:
+        lab.prepare()
+        if not has_check:
+            config = tmp_path / "config.toml"
+            config.write_text(re.sub("(?m)^check = .*", "", config.read_text("utf-8")), "utf-8")
+        lab.break_run()
+        for number in (2, 3):
+            lab.aside(number).rename(lab.manifest(number))
+        lab.settle(2)
+        assert lab.put("key-unseen")
+        lab.power_off(2, 3)
+        for number in (2, 3):
+            (tmp_path / f"cp{number}/off").unlink(missing_ok=True)
+        run = lab.first_run().run_id
+        code, printed = lab.type(f"runs abort {run}")
+        assert (code, "may have accepted writes" in printed) == (9, True), lab.log
+        put_back = [path.parts[-3] for path in tmp_path.glob("cp*/data/undone-*")]
+        assert put_back == ([] if has_check else ["cp1"])
+        assert lab.type(f"runs resume {run}")[0] == 0, lab.log
+        assert [lab.keys_of(number) for number in lab.settle(3)] == [{"key-early", "key-unseen"}] * 3
+
+
 def test_a_restore_goes_on_without_its_snapshot_only_with_an_override(tmp_path: Path):
     with Lab(tmp_path, Case("restore", "command", "stream-snapshot", "fails-after")) as lab:
         lab.prepare()

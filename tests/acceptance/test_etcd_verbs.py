@@ -200,11 +200,11 @@ def test_only_data_that_holds_no_lost_write_is_deleted(tmp_path: Path, program: 
         (data / "retired-20270101T000000Z").symlink_to("member")
         logs = [shutil.copytree(data / REBUILT, tmp_path / f"logs/wal.{name}") for name in (REBUILT, RESTORED)]
         items = {one["name"]: one for one in cluster.data("retired", "list", "--driver", "local")["items"]}
-        assert [name for name, one in items.items() if one["kept"]] == [BEFORE_RESTORE, RESTORED]
+        assert [name for name, one in items.items() if one["kept"]] == [BEFORE_RESTORE, UNDONE, RESTORED]
         assert items[REBUILT]["size_bytes"] == 2 * items[UNDONE]["size_bytes"] > 200_000
         assert refused_by(cluster, "retired", "remove", RESTORED, "--driver", "local") == ["not-needed"]
         cluster.done("retired", "remove", "--driver", "local", *YES)
-        assert names_in(data) == {RESTORED, BEFORE_RESTORE, f"{UNDONE}.keep", "retired-20270101T000000Z"}
+        assert names_in(data) == {RESTORED, UNDONE, BEFORE_RESTORE, f"{UNDONE}.keep", "retired-20270101T000000Z"}
         assert ([log.exists() for log in logs], commands(cluster)) == ([False, True], ["retired remove --driver local"])
 
 
@@ -267,3 +267,16 @@ def test_a_deletion_that_fails_at_any_point_is_finished_by_repeating_it(tmp_path
         (tmp_path / "delete").write_text('"$@"', "utf-8")
         cluster.done("retired", "remove", *YES)
         assert names_in(data) == set()
+
+
+def test_the_data_of_a_member_shows_whether_its_cluster_has_had_a_leader(tmp_path: Path, program: Path):
+    def has_served() -> bool:
+        return "raftctl: served=" in subprocess.check_output(["sh", DATA_SCRIPT, "check", "-", tmp_path / "m1"], text=True)
+
+    with EtcdCluster(tmp_path, 2, program=program) as cluster:
+        cluster.start(1)
+        wait_until(lambda: any(b"peerURLs" in log.read_bytes() for log in tmp_path.glob("m1/member/wal/*.wal")), "a log")
+        assert not has_served()
+        cluster.start(2)
+        cluster.wait_until_settled()
+        assert has_served()

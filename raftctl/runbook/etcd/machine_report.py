@@ -12,6 +12,8 @@ all three. It reports a fault that prevents only some of them in one of these li
     cannot-write     prevents a restore and a rebuild
 
 Each line `changes` names a file that a rebuild edits. The line `retired` has `NAME:KIB` for each directory of old data.
+The line `served` says that the present data has been part of a cluster with a leader. A `restore` that refuses to put such
+data aside prints both lines too.
 """
 
 from __future__ import annotations
@@ -117,6 +119,10 @@ class MachineReport:
             why = self._values.get("cannot-load") or "its `check` needs the present etcd-data.sh"
             raise CtlError("command_failed", f"the data directory of node {self._node} was not read: {printable(why)}")
         return {name: int(kib) * 1024 for name, kib in re.findall(r"(\S+):(\d{1,18})", self._values["retired"])}
+
+    def has_served_since(self, retired: str) -> bool:
+        """Return whether the data that has replaced the directory `retired` may have accepted writes."""
+        return "served" in self._values and f" {retired}:" in f" {self._values.get('retired', '')}"
 
     def _check_identity(self, name: str, peer_url: str | None, needs: Needs) -> None:
         """Refuse the run if the report comes from the machine of another member."""

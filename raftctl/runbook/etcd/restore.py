@@ -8,7 +8,8 @@
     start      Start all members.
     prove      Compare their data.
 
-An undo puts the old data back. It is possible until a majority of the restored members runs.
+An undo puts the old data back. It is possible until a majority of the restored members has run, which their answers
+or their disks show.
 
 A member is *driven* if raftctl stops and starts it. For any other member, raftctl prints commands that a person runs
 *by hand*. A member is *given up* if the restore leaves it out or moves it to other addresses.
@@ -63,10 +64,11 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import add_context
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.render import Part
+from raftctl.runbook.drivers.command import ExitStatusError
 from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
 from raftctl.runbook.etcd.driver import KEPT_SNAPSHOT, READ_THE_LOG, TYPE_THEM, MemberDriver
-from raftctl.runbook.etcd.machine import Machine, try_drivers
-from raftctl.runbook.etcd.machine_report import Needs
+from raftctl.runbook.etcd.machine import Machine, check_machines, try_drivers
+from raftctl.runbook.etcd.machine_report import MachineReport, Needs
 from raftctl.runbook.etcd.membership import clear_alarms, prove_equal
 from raftctl.runbook.etcd.restore_plan import (
     NAME,
@@ -433,14 +435,14 @@ class EtcdRestore(Runbook):
         return ""
 
     def why_no_undo(self, run: Run) -> str | None:
-        """Return a reason if any member has answered for the restored cluster.
+        """Return a reason if any member has answered for the restored cluster, or its disk shows that it may have.
 
         Raises:
             CtlError: A login did not finish, so it is unknown which cluster a member serves.
         """
         if self._successor(run) is not None or not run.has_begun("load"):  # a person may start the loaded members
             return None
-        if self._serves_after_election(run):
+        if self._serves_after_election(run) or self._has_served_unseen(run):
             return _SERVES
         # A member whose login does not finish seems silent, although it may serve. `check_login` raises in that case.
         call_all(run.session.etcd.check_login, [member.client_urls[0] for member in self.params.members.values()])
@@ -461,6 +463,11 @@ class EtcdRestore(Runbook):
             may_elect = len(running_silently) >= majority(len(self._nodes))
             if not may_elect or not again():
                 return False
+
+    def _has_served_unseen(self, run: Run) -> bool:
+        """Return whether a disk shows that the new cluster has run. Where `check` cannot tell, `restore` refuses later."""
+        reports = check_machines(run.session, [self._driver(run, node).machine for node in self._nodes])
+        return any(isinstance(one, MachineReport) and one.has_served_since(self.state.retired) for one in reports.values())
 
     def _put_back(self, run: Run) -> None:
         """Give each member its old data back, and start the members that ran before. Continue past a member that fails."""
@@ -518,7 +525,7 @@ class EtcdRestore(Runbook):
                 try:
                     action(node)
                 except CtlError as error:
-                    self._end_undo_if_serving(run, error)
+                    self._end_undo_if_serving(run, node, error)
                     failed[node] = error
 
         if run.has_begun("load"):
@@ -532,9 +539,10 @@ class EtcdRestore(Runbook):
         try_on_each(to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster))
         return failed
 
-    def _end_undo_if_serving(self, run: Run, error: CtlError) -> None:
+    def _end_undo_if_serving(self, run: Run, node: int, error: CtlError) -> None:
         """Raise `point_of_no_return` if a driver has refused to act because the restored cluster has formed."""
-        if "not-serving" in error.rule_ids:
+        output = error.output if isinstance(error, ExitStatusError) else ""
+        if "not-serving" in error.rule_ids or MachineReport(output, node).has_served_since(self.state.retired):
             self._note_serving(run, self._ask_cluster_ids(run))
             raise point_of_no_return(_SERVES) from error
 

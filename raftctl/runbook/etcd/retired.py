@@ -4,11 +4,12 @@ A directory's name tells where it comes from:
 
     retired-TIME     a rebuild
     retired-TIME-N   a restore, or the second wipe of a static pod in one rebuild, which is taken for a restore
-    undone-TIME-N    the restored data, after a rollback; no majority has ever run with it
+    undone-TIME-N    the restored data, after a rollback
     deleting-NAME    a deletion that was interrupted
 
 raftctl cannot tell which writes such a directory holds. A restore gives up the writes that its snapshot lacks, so its
-directory is kept, and so is that of each earlier rebuild.
+directory is kept, and so is that of each earlier rebuild. The data of a rollback is kept too, because only the present
+`etcd-data.sh` refuses to put aside a cluster that has served.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ def _described(sizes: Mapping[str, int], restored_at: str) -> RetiredList:
         if name["deleting"]:
             reason = "its deletion was interrupted"
         elif name["kind"] == "undone":
-            reason = "left by a restore that was rolled back"
+            reason, kept = "left by a restore that was rolled back", _ONLY_COPY
         else:
             reason = "replaced by backup restore" if _is_of_restore(name) else "wiped by rejoin-node"
             kept = _ONLY_COPY if name["time"] <= restored_at else None

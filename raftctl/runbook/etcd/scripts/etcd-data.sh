@@ -4,7 +4,7 @@
 #   etcd-data.sh identify NAME < OPTIONS                     fails if RAFTCTL_MEMBER_NAME and _URL mean another member
 #   etcd-data.sh check - DATA-DIR [WAL-DIR]                  changes nothing, and reports to raftctl
 #   etcd-data.sh load RETIRED DATA-DIR [WAL-DIR] < ARCHIVE   renames `member` to RETIRED, and unpacks the new one
-#   etcd-data.sh restore RETIRED DATA-DIR [WAL-DIR]          undoes that
+#   etcd-data.sh restore RETIRED DATA-DIR [WAL-DIR]          undoes that, unless the new data has served
 #   etcd-data.sh delete RETIRED DATA-DIR [WAL-DIR]           deletes old data, while etcd runs with its present data
 #
 # A repeated load changes nothing: by then the member may have voted.
@@ -90,6 +90,23 @@ list_retired() {
   done
 }
 
+# Succeeds if the present data has been part of a cluster with a leader, and so may hold writes. A loaded log is one
+# file, whose only URLs are those of the peers. A member announces its client URLs through the log before it serves.
+has_served() {
+  log=${wal:-$data/member/wal}
+  first=$log/0000000000000000-0000000000000000.wal
+  [ -e "$data/member" ] || return 1
+  for file in "$log"/*.wal; do
+    [ ! -e "$file" ] || [ "$file" = "$first" ] || return 0
+  done
+  [ -r "$first" ] && LC_ALL=C tr -cd '[:graph:]' < "$first" | grep -oE '"peerURLs":\[("[^"]*",?)*|://' | grep -qx '://'
+}
+
+report_data() {
+  echo "raftctl: retired=$(list_retired)"
+  ! has_served || echo "raftctl: served=yes"
+}
+
 wal=${wal%/}
 [ "$wal" != "${data%/}/member/wal" ] || wal=
 if [ "$verb" = check ]; then
@@ -106,7 +123,7 @@ if [ "$verb" = check ]; then
   done
   df -Pk "$(nearest "$data")" | awk 'NR == 2 { print "raftctl: free-kib=" $(NF - 2) }'
   [ -z "$wal" ] || df -Pk "$(nearest "$wal")" | awk 'NR == 2 { print "raftctl: wal-free-kib=" $(NF - 2) }'
-  [ ! -r "$data" ] || [ ! -x "$data" ] || echo "raftctl: retired=$(list_retired)"
+  [ ! -r "$data" ] || [ ! -x "$data" ] || report_data
   exit 0
 fi
 
@@ -173,6 +190,11 @@ restore)
   rm -rf "$new"
   if [ -e "$data/$retired" ]; then
     check_stopped
+    if has_served; then
+      report_data
+      echo "the restored data in $data may hold new writes, so it stays: start all members with their restored data" >&2
+      exit 1
+    fi
     undone=undone-${retired#retired-}
     [ -z "$wal" ] || move "$wal" "$wal.$undone"
     move "$data/member" "$data/$undone"
