@@ -11,6 +11,7 @@ import secrets
 import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -77,12 +78,11 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
         StorageFailed, OSError: The disk failed.
     """
     files = Files()
-    hint = "only the application that embeds the engine can read this data"
-    no_keys = StorageError("the directory has no keys; nothing was saved", path=str(directory), hint=hint)
+    no_keys = partial(StorageError, "the directory has no keys; nothing was saved", path=str(directory))
     # Go by the format of the data, and not by the kind of state machine that is recorded for the log. An application
     # that is built on the key-value store has keys too.
     if format_of_data(directory) == APPLICATION:
-        raise no_keys
+        raise no_keys(hint="only the application that embeds the engine can read this data")
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
         with replayed(directory, KEY_VALUE_STATE, Path(scratch) / "state", files, skip_damaged=skip_damaged) as state:
             store = state.machine
@@ -92,7 +92,7 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
             view = store.present_view()
             keys = view.key_count - store.count_with_prefix(HISTORY_PREFIX)
             if not keys:
-                raise no_keys
+                raise no_keys(hint="if the node was wiped, name its subdirectory retired-TIME instead")
             identity = _identity_of(directory, state, files)
             membership = _membership(directory, identity, files)
             description = BackupDescription(

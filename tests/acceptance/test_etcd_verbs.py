@@ -206,6 +206,8 @@ def test_only_data_that_holds_no_lost_write_is_deleted(tmp_path: Path, program: 
         cluster.done("retired", "remove", "--driver", "local", *YES)
         assert names_in(data) == {RESTORED, UNDONE, BEFORE_RESTORE, f"{UNDONE}.keep", "retired-20270101T000000Z"}
         assert ([log.exists() for log in logs], commands(cluster)) == ([False, True], ["retired remove --driver local"])
+        printed = cluster.done("retired", "remove", UNDONE, "--driver", "local", "--override", "not-needed", *YES)
+        assert (UNDONE in names_in(data), "is kept" in printed) == (False, False)
 
 
 def test_retired_data_stays_while_the_present_data_is_in_doubt(tmp_path: Path, program: Path):

@@ -149,3 +149,9 @@ def test_a_pipe_is_refused(directory, capsys, pipe):
 def test_a_terminated_backup_leaves_no_copy_of_the_data(tmp_path, directory):
     ran = subprocess.run([sys.executable, "-c", TERMINATED, "backup", directory, tmp_path / "n1.raftbackup"], check=False)
     assert (ran.returncode, [*tmp_path.iterdir()]) == (-signal.SIGTERM, [directory])
+
+
+def test_the_backup_of_a_wiped_node_points_to_its_retired_data(tmp_path, directory, capsys):
+    assert main(["wipe", str(directory), "--recover-until", "T5-N1.60", "--confirm", "demo"]) == 0
+    assert main(["backup", str(directory), str(tmp_path / "x")]) != 0
+    assert "name its subdirectory retired-TIME" in capsys.readouterr().err

@@ -66,8 +66,8 @@ def remove(
     directories, have_all_answered = _list_directories(session, observed, node, machines)
     if names:
         chosen = _named(directories, names)
-        kept_lines = _kept_lines(chosen)
-        objections = kept_lines  # naming data that is still needed makes the command fail
+        kept_lines = []
+        objections = _kept_lines(chosen)  # naming data that is still needed makes the command fail
     else:
         chosen = [(node_id, one) for node_id, one in directories if one.kept is None]
         kept_lines = _kept_lines(directories)
