@@ -99,7 +99,7 @@ has_served() {
   for file in "$log"/*.wal; do
     [ ! -e "$file" ] || [ "$file" = "$first" ] || return 0
   done
-  [ -r "$first" ] && LC_ALL=C tr -cd '[:graph:]' < "$first" | grep -oE '"peerURLs":\[("[^"]*",?)*|://' | grep -qx '://'
+  [ -r "$first" ] && LC_ALL=C tr -cs '[:graph:]' '\n' < "$first" | LC_ALL=C grep -F :// | grep -qvF '"peerURLs":['
 }
 
 report_data() {
@@ -192,7 +192,8 @@ restore)
     check_stopped
     if has_served; then
       report_data
-      echo "the restored data in $data may hold new writes, so it stays: start all members with their restored data" >&2
+      echo "the restored data in $data may hold new writes, so it stays, and the rollback must not go on" >&2
+      echo "resume the run; if it has ended, start the members with restored data, and run raftctl doctor" >&2
       exit 1
     fi
     undone=undone-${retired#retired-}
