@@ -138,7 +138,7 @@ def test_a_restore_is_not_rolled_back_while_a_login_hides_what_a_member_serves(r
     url = serve("request timed out").url
     restore = EtcdRestore(mock.Mock(members={1: mock.Mock(client_urls=(url,), peer_urls=(url,))}))
     restore.state = mock.Mock(serves=False)
-    for name in ("_successor", "_note_serving"):
+    for name in ("_successor", "_note_serving", "_has_served_unseen"):
         monkeypatch.setattr(restore, name, lambda *_: None)
     with closing(Session(Flags(engine=Engine.ETCD, endpoint=[url], user="root:plum", request_timeout="1m"))) as session:
         run = mock.Mock(session=session, poll=lambda *_, **__: lambda: False)
