@@ -35,7 +35,6 @@ from raftctl.checks.trigger_rules import (
 from raftctl.client.links import with_links_for_handover
 from raftctl.cluster.models import ActionReply, NodeStatus, index_of
 from raftctl.cluster.observation import NO_NODE, Observation
-from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
@@ -277,11 +276,9 @@ def left_out(observed: Observation, later: Command) -> list[LeftOut]:
     member, without `--node`.
     """
     unfit = []
-    for report in observed.nodes:
-        node = report.node_id
-        if node is None or observed.role(node) == Role.NONE:
-            continue
-        if why := why_unfit(observed, report):
+    for node in observed.membership.members:
+        report = observed.report(node)
+        if why := "has no management address" if report is None else why_unfit(observed, report):
             unfit.append(LeftOut(node, f"node {node} {why}", later.with_options(node=node)))
     return unfit
 

@@ -22,6 +22,8 @@ which has a status, or an error. A URL is *silent* if that error is `unreachable
    may have ended meanwhile.
 5. The leader and the nodes that the command acts on get the full timeout. Only for these nodes can a slow
    reply lead to a wrong decision.
+6. A reply of rounds 3 to 5 may have a newer membership. Any further members are asked, and the poll continues
+   with the search for members in round 3.
 
 The result has one row for each member, whether it answered or not. Later requests use the URLs of the
 last poll, also after a redirect.
@@ -138,8 +140,25 @@ class Discovery:
         if self._may_have_polled_other_cluster(earlier_id):
             return self.observe(full_timeout_for=full_timeout_for)  # start over, expecting the cluster just identified
 
+        outcomes, whereabouts = self._complete(self._search_for_informed_node(outcomes), {}, full_timeout_for)
+
+        # Round 6: the first replies may have come from nodes with an outdated membership.
+        while of_further_members := self._ask_further_members(outcomes):
+            outcomes = self._identify_and_reject_strangers(outcomes | of_further_members)
+            outcomes, whereabouts = self._complete(outcomes, whereabouts.balancer_by_home, full_timeout_for)
+
+        observed = Observation(nodes=tuple(_reports(outcomes, whereabouts)), balancers=tuple(sorted(self.balancers)))
+        check_all_were_asked(observed)
+        self.admit(observed.statuses)
+        self._remember(observed)
+        return observed
+
+    def _complete(
+        self, earlier: Mapping[str, _Outcome], found_before: Mapping[str, str], full_timeout_for: Container[int]
+    ) -> tuple[dict[str, _Outcome], _Whereabouts]:
+        """Try the other ways to reach silent members. `found_before` has the balancer by home of those found so far."""
         # Round 3: look for members behind balancers.
-        outcomes, whereabouts = self._locate_members(outcomes)
+        outcomes, whereabouts = self._locate_members(earlier, found_before)
 
         # Round 4: the other nodes may have replaced a silent leader meanwhile.
         if self._http.has_time and _silent_leader(outcomes, whereabouts.members) is not None:
@@ -151,12 +170,7 @@ class Discovery:
             slow_urls = self._urls_worth_full_timeout(outcomes, whereabouts, full_timeout_for)
             outcomes |= self._ask_all(slow_urls, self._http.full_timeout_s)
         outcomes = self._identify_and_reject_strangers(outcomes)  # a slow node may have turned out to be a stranger
-
-        observed = Observation(nodes=tuple(_reports(outcomes, whereabouts)), balancers=tuple(sorted(self.balancers)))
-        check_all_were_asked(observed)
-        self.admit(observed.statuses)
-        self._remember(observed)
-        return observed
+        return outcomes, whereabouts
 
     # -- round 1: endpoints and members -------------------------------------------------------------
 
@@ -267,10 +281,11 @@ class Discovery:
 
     # -- round 3: balancers -------------------------------------------------------------------------
 
-    def _locate_members(self, earlier: Mapping[str, _Outcome]) -> tuple[dict[str, _Outcome], _Whereabouts]:
+    def _locate_members(
+        self, earlier: Mapping[str, _Outcome], found_before: Mapping[str, str]
+    ) -> tuple[dict[str, _Outcome], _Whereabouts]:
         """Search behind the endpoints if that is needed. Return the updated outcomes, and where the members are."""
-        with_membership = self._search_for_informed_node(earlier)
-        outcomes, balancer_by_home = self._search_behind_balancers(with_membership)
+        outcomes, balancer_by_home = self._search_behind_balancers(earlier, found_before)
 
         members = _members(outcomes.values())
         answering_ids = _answering_ids(outcomes.values())
@@ -298,12 +313,11 @@ class Discovery:
                 continue
             # The number of nodes behind the endpoint is unknown. `Search` allows more tries as it meets more nodes.
             search = self._new_search(url, first.status, expected_nodes=1)
-            best = self._find_best_informed(search, url, first)
-            outcomes[url] = best
+            outcomes[url] = self._find_best_informed(search, url, first)
             if search.is_balancer:
                 self.balancers.add(url)
             if search.tries > 0:  # the search may have found a membership that round 1 did not see
-                outcomes |= self._ask_members_named_by(best.status, already_asked=outcomes)
+                outcomes |= self._ask_further_members(outcomes)
         return outcomes
 
     def _find_best_informed(self, search: Search, endpoint: str, first: _Answer) -> _Answer:
@@ -317,30 +331,31 @@ class Discovery:
                 best = outcome
         return best
 
-    def _ask_members_named_by(self, status: NodeStatus, *, already_asked: Container[str]) -> dict[str, _Outcome]:
-        """Return the outcomes of the other members in a node's membership, at the homes that were not asked yet."""
-        id_by_home = _ids_by_home(status.membership.nodes)
-        unasked = [home for home, node in id_by_home.items() if home not in already_asked and node != status.node_id]
-        return self._ask_all(unasked, self._http.poll_timeout_s)
+    def _ask_further_members(self, outcomes: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
+        """Return the outcomes of the members of the latest membership that have neither answered nor been asked."""
+        answers = self._answers_of_expected_cluster(outcomes)
+        unheard = _homes_of_unheard_members(_ids_by_home(_members(answers)), answers)
+        return self._ask_all([home for home in unheard if home not in outcomes], self._http.poll_timeout_s)
 
-    def _search_behind_balancers(self, earlier: Mapping[str, _Outcome]) -> tuple[dict[str, _Outcome], dict[str, str]]:
+    def _search_behind_balancers(
+        self, earlier: Mapping[str, _Outcome], found_before: Mapping[str, str]
+    ) -> tuple[dict[str, _Outcome], dict[str, str]]:
         """Search behind the endpoints for members, if no member answers at its home.
 
         Returns:
             The updated outcomes, and the endpoint that led to each member that was found. Both list such a member
             under its home.
         """
-        outcomes = dict(earlier)
-        statuses = _statuses(earlier)
+        outcomes, balancer_by_home = dict(earlier), dict(found_before)
+        statuses = {url: status for url, status in _statuses(earlier).items() if url not in found_before}
         if not statuses:
             self._errors_of_bypassed_homes.clear()  # no balancer answers either, so the next poll tries the homes again
-            return outcomes, {}
+            return outcomes, balancer_by_home
         id_by_home = _ids_by_home(_members(earlier.values()))
         does_any_home_answer = any(url in id_by_home for url in statuses)
         if does_any_home_answer:  # the members can be reached directly
-            return outcomes, {}
+            return outcomes, balancer_by_home
 
-        balancer_by_home: dict[str, str] = {}
         for endpoint, first in statuses.items():
             outcome_by_home = self._search_behind_endpoint(endpoint, first, id_by_home, outcomes)
             outcomes |= outcome_by_home

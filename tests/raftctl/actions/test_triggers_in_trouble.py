@@ -173,6 +173,12 @@ def test_the_hint_for_a_missing_index_keeps_the_other_options(cluster, raftctl, 
     assert all(words in error["hint"] for words in ("raftctl purge-log", "--upto snapshot", *options.split()))
 
 
+def test_a_member_without_a_management_address_is_reported_as_skipped(cluster, raftctl):
+    cluster.moved[4] = cluster.address(4) | {"management": ""}
+    cluster.add_learner(4)
+    assert "node 4 has no management address" in raftctl("snapshot --all", code=10).err
+
+
 @pytest.mark.parametrize("line", ["purge-log snapshot --all", "snapshot --all", "elect --node 1"])
 def test_a_dry_run_suggests_its_variants_as_dry_runs(cluster, raftctl, line):
     cluster.down[3] = REFUSED

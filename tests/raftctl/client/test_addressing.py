@@ -16,7 +16,7 @@ from raftctl.errors import CtlError
 from raftctl.keys.engine_client import EngineClient
 from raftctl.keys.retries import Call
 from tests.messages import mentions
-from tests.raftctl.fake_cluster import node_of, problem, url
+from tests.raftctl.fake_cluster import log_id, node_of, problem, url
 
 BALANCER = 9
 LINE = f"snapshot --node 2 -e {url(BALANCER)}"
@@ -105,6 +105,16 @@ def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raf
     cluster.nodes[4] = cluster._status(4) | {"bootstrap_state": "blank", "cluster_id": "", "leader": None, "membership": {}}
     behind.append(4)
     assert {raftctl("status -o json").data["reachable"] for _ in range(12)} == {3}
+
+
+@pytest.mark.slow
+def test_an_outdated_node_behind_the_balancer_hides_no_member(cluster, raftctl, behind):
+    outdated = cluster.membership() | {"log_id": log_id(0, 0, 0)}
+    cluster.add_learner(4)
+    cluster.nodes[2]["membership"] = outdated
+    behind += [4, 2, 2, 2]
+    for _ in range(6):
+        assert sorted(one["node"] for one in raftctl("snapshot --all -o json").data["items"]) == [1, 2, 3, 4]
 
 
 @pytest.mark.slow

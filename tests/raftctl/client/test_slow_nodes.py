@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from tests.messages import mentions
-from tests.raftctl.fake_cluster import node_of, timeout_of, url
+from tests.raftctl.fake_cluster import log_id, node_of, timeout_of, url
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
 CLUSTER = RejoinCluster
@@ -62,6 +62,13 @@ def test_a_cluster_is_formed_with_a_slow_node_that_no_configuration_names_yet(cl
     slow.add(3)
     raftctl("init", code=None)
     assert ["1", "2", "3"] == sorted(cluster.mutations[0][3]["members"])
+
+
+def test_a_member_that_only_a_slow_leader_knows_is_polled(cluster, slow, raftctl):
+    nodes = {str(node): cluster.address(node) for node in (1, 2)}
+    cluster.nodes[2]["membership"] |= {"configs": [[1, 2]], "nodes": nodes, "log_id": log_id(0, 0, 0)}
+    slow.add(1)
+    assert [1, 2, 3] == [one["node"] for one in raftctl(f"snapshot --all -e {url(2)} -o json").data["items"]]
 
 
 def test_what_is_about_others_does_not_wait_for_a_slow_node(cluster, slow, raftctl):
