@@ -278,8 +278,12 @@ def left_out(observed: Observation, later: Command) -> list[LeftOut]:
     unfit = []
     for node in observed.membership.members:
         report = observed.report(node)
-        if why := "has no management address" if report is None else why_unfit(observed, report):
-            unfit.append(LeftOut(node, f"node {node} {why}", later.with_options(node=node)))
+        again = later.with_options(node=node)
+        if report is None:
+            instead = "raftctl reaches a node only through its management endpoint"
+            unfit.append(LeftOut(node, f"node {node} has no management address of its own", again, instead))
+        elif why := why_unfit(observed, report):
+            unfit.append(LeftOut(node, f"node {node} {why}", again))
     return unfit
 
 

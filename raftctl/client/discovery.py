@@ -47,7 +47,7 @@ from raftctl.client.plaintext import check_all_were_asked
 from raftctl.client.replies import converted, decode_status, decoded, failure
 from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
-from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
+from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation, best_informed
 from raftctl.cluster.releases import refuse_old_nodes
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import IS_IT_THERE, CtlError, or_error
@@ -68,18 +68,16 @@ class _Answer(NamedTuple):
 _Outcome = _Answer | CtlError
 
 
-class _Whereabouts(NamedTuple):
-    """Where the members are, as known after round 3.
+class _Attempts(NamedTuple):
+    """What one poll has tried in order to reach silent members.
 
     Attributes:
-        members: The members of the latest membership.
         balancer_by_home: For each member that was found behind a balancer, the endpoint that led to it.
-        missing_id_by_home: The members that have answered nowhere.
+        waited_for: The URLs that have had the full timeout.
     """
 
-    members: Mapping[int, Address]
-    balancer_by_home: Mapping[str, str]
-    missing_id_by_home: Mapping[str, int]
+    balancer_by_home: dict[str, str]
+    waited_for: set[str]
 
 
 class Discovery:
@@ -140,37 +138,41 @@ class Discovery:
         if self._may_have_polled_other_cluster(earlier_id):
             return self.observe(full_timeout_for=full_timeout_for)  # start over, expecting the cluster just identified
 
-        outcomes, whereabouts = self._complete(self._search_for_informed_node(outcomes), {}, full_timeout_for)
+        # Rounds 3 to 5: find a node that knows the members, and try to reach those that are silent.
+        attempts = _Attempts({}, {*self.endpoints} if full_timeout_for is ALL_NODES else set())
+        outcomes = self._reach_silent_members(self._search_for_informed_node(outcomes), attempts, full_timeout_for)
 
         # Round 6: the first replies may have come from nodes with an outdated membership.
         while of_further_members := self._ask_further_members(outcomes):
             outcomes = self._identify_and_reject_strangers(outcomes | of_further_members)
-            outcomes, whereabouts = self._complete(outcomes, whereabouts.balancer_by_home, full_timeout_for)
+            outcomes = self._reach_silent_members(outcomes, attempts, full_timeout_for)
 
-        observed = Observation(nodes=tuple(_reports(outcomes, whereabouts)), balancers=tuple(sorted(self.balancers)))
+        rows = _reports(outcomes, attempts.balancer_by_home)
+        observed = Observation(nodes=tuple(rows), balancers=tuple(sorted(self.balancers)))
         check_all_were_asked(observed)
         self.admit(observed.statuses)
         self._remember(observed)
         return observed
 
-    def _complete(
-        self, earlier: Mapping[str, _Outcome], found_before: Mapping[str, str], full_timeout_for: Container[int]
-    ) -> tuple[dict[str, _Outcome], _Whereabouts]:
-        """Try the other ways to reach silent members. `found_before` has the balancer by home of those found so far."""
+    def _reach_silent_members(
+        self, earlier: Mapping[str, _Outcome], attempts: _Attempts, full_timeout_for: Container[int]
+    ) -> dict[str, _Outcome]:
+        """Return the updated outcomes, and add to `attempts`."""
         # Round 3: look for members behind balancers.
-        outcomes, whereabouts = self._locate_members(earlier, found_before)
+        outcomes = self._without_needless_homes(self._search_behind_balancers(earlier, attempts))
 
         # Round 4: the other nodes may have replaced a silent leader meanwhile.
-        if self._http.has_time and _silent_leader(outcomes, whereabouts.members) is not None:
-            outcomes |= self._ask_direct_nodes_again(outcomes, whereabouts)
+        if self._http.has_time and _silent_leader(outcomes) is not None:
+            outcomes |= self._ask_direct_nodes_again(outcomes, attempts.balancer_by_home)
             outcomes = self._identify_and_reject_strangers(outcomes)
 
         # Round 5: a silent node that matters may only be slow.
         if self.may_wait:
-            slow_urls = self._urls_worth_full_timeout(outcomes, whereabouts, full_timeout_for)
+            slow_urls = [url for url in _worth_full_timeout(outcomes, full_timeout_for) if url not in attempts.waited_for]
+            attempts.waited_for.update(slow_urls)
             outcomes |= self._ask_all(slow_urls, self._http.full_timeout_s)
         outcomes = self._identify_and_reject_strangers(outcomes)  # a slow node may have turned out to be a stranger
-        return outcomes, whereabouts
+        return self._without_needless_homes(outcomes)
 
     # -- round 1: endpoints and members -------------------------------------------------------------
 
@@ -262,7 +264,7 @@ class Discovery:
 
         # Every node of the expected cluster may name the members, even one that has another node's id.
         own_outcomes = [outcome for url, outcome in outcomes.items() if url not in self._strangers]
-        homes = _ids_by_home(_members(own_outcomes)).keys()
+        homes = _ids_by_home(_members(own_outcomes)) | _ids_by_home(_members(judged.values()))
         left_out = self._strangers.keys() - {*self.endpoints, *homes}
         return {url: outcome for url, outcome in judged.items() if url not in left_out}
 
@@ -281,23 +283,10 @@ class Discovery:
 
     # -- round 3: balancers -------------------------------------------------------------------------
 
-    def _locate_members(
-        self, earlier: Mapping[str, _Outcome], found_before: Mapping[str, str]
-    ) -> tuple[dict[str, _Outcome], _Whereabouts]:
-        """Search behind the endpoints if that is needed. Return the updated outcomes, and where the members are."""
-        outcomes, balancer_by_home = self._search_behind_balancers(earlier, found_before)
-
-        members = _members(outcomes.values())
-        answering_ids = _answering_ids(outcomes.values())
-        id_by_home = _ids_by_home(members)
-        missing_id_by_home = {home: node for home, node in id_by_home.items() if node not in answering_ids}
-
-        # A member that has answered at another URL need not answer at its home.
-        for url in _silent_errors(outcomes):
-            has_answered_elsewhere = url in id_by_home and id_by_home[url] in answering_ids
-            if has_answered_elsewhere and url not in self.endpoints:
-                del outcomes[url]
-        return outcomes, _Whereabouts(members, balancer_by_home, missing_id_by_home)
+    def _without_needless_homes(self, outcomes: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
+        """Return the outcomes without the silent homes that are outdated, or whose members have answered elsewhere."""
+        needed = {*self.endpoints, *_missing_ids_by_home(outcomes)}
+        return {url: outcome for url, outcome in outcomes.items() if url in needed or not _is_silent(outcome)}
 
     def _search_for_informed_node(self, earlier: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
         """If no node knows a leader, search behind the endpoints for one that does. Return the updated outcomes.
@@ -337,31 +326,27 @@ class Discovery:
         unheard = _homes_of_unheard_members(_ids_by_home(_members(answers)), answers)
         return self._ask_all([home for home in unheard if home not in outcomes], self._http.poll_timeout_s)
 
-    def _search_behind_balancers(
-        self, earlier: Mapping[str, _Outcome], found_before: Mapping[str, str]
-    ) -> tuple[dict[str, _Outcome], dict[str, str]]:
+    def _search_behind_balancers(self, earlier: Mapping[str, _Outcome], attempts: _Attempts) -> dict[str, _Outcome]:
         """Search behind the endpoints for members, if no member answers at its home.
 
-        Returns:
-            The updated outcomes, and the endpoint that led to each member that was found. Both list such a member
-            under its home.
+        The updated outcomes that are returned, and `attempts`, list each member that was found under its home.
         """
-        outcomes, balancer_by_home = dict(earlier), dict(found_before)
-        statuses = {url: status for url, status in _statuses(earlier).items() if url not in found_before}
+        outcomes = dict(earlier)
+        statuses = {url: status for url, status in _statuses(earlier).items() if url not in attempts.balancer_by_home}
         if not statuses:
             self._errors_of_bypassed_homes.clear()  # no balancer answers either, so the next poll tries the homes again
-            return outcomes, balancer_by_home
+            return outcomes
         id_by_home = _ids_by_home(_members(earlier.values()))
         does_any_home_answer = any(url in id_by_home for url in statuses)
         if does_any_home_answer:  # the members can be reached directly
-            return outcomes, balancer_by_home
+            return outcomes
 
         for endpoint, first in statuses.items():
             outcome_by_home = self._search_behind_endpoint(endpoint, first, id_by_home, outcomes)
             outcomes |= outcome_by_home
             for home_of_found_member in _answers(outcome_by_home):
-                balancer_by_home[home_of_found_member] = endpoint
-        return outcomes, balancer_by_home
+                attempts.balancer_by_home[home_of_found_member] = endpoint
+        return outcomes
 
     def _search_behind_endpoint(
         self, endpoint: str, first: NodeStatus, id_by_home: Mapping[str, int], outcomes: Mapping[str, _Outcome]
@@ -405,28 +390,14 @@ class Discovery:
 
     # -- rounds 4 and 5, and the end of a poll ------------------------------------------------------
 
-    def _ask_direct_nodes_again(self, outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts) -> dict[str, _Outcome]:
+    def _ask_direct_nodes_again(self, outcomes: Mapping[str, _Outcome], bypassed: Container[str]) -> dict[str, _Outcome]:
         """Return new outcomes of the URLs that are neither silent nor bypassed through a balancer.
 
         The reply of a different node behind a balancer is left out, because it would replace the first node's reply.
         """
-        direct = [url for url, one in outcomes.items() if not _is_silent(one) and url not in whereabouts.balancer_by_home]
+        direct = [url for url, one in outcomes.items() if not _is_silent(one) and url not in bypassed]
         again = self._ask_all(direct, self._http.poll_timeout_s)
         return {url: one for url, one in again.items() if not _are_of_different_nodes(outcomes[url], one)}
-
-    def _urls_worth_full_timeout(
-        self, outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts, full_timeout_for: Container[int]
-    ) -> list[str]:
-        """Return the silent URLs of the leader and of the nodes in `full_timeout_for`."""
-        leader_url = _silent_leader(outcomes, whereabouts.members)
-        urls = []
-        for url in _silent_errors(outcomes):
-            if full_timeout_for is ALL_NODES and url in self.endpoints:
-                continue  # it has had the full timeout in round 1
-            node = whereabouts.missing_id_by_home.get(url, _UNKNOWN_NODE)
-            if url == leader_url or node in full_timeout_for:
-                urls.append(url)
-        return urls
 
     def _remember(self, observed: Observation) -> None:
         """Keep the URLs and the leader of a poll for later requests."""
@@ -618,9 +589,9 @@ def _names_address(status: NodeStatus, url: str) -> bool:
     return host_and_port(url) in {host_and_port(address.management) for address in addresses}
 
 
-def _silent_leader(outcomes: Mapping[str, _Outcome], members: Mapping[int, Address]) -> str | None:
+def _silent_leader(outcomes: Mapping[str, _Outcome]) -> str | None:
     """Return the URL of the leader of the latest term, if it was polled and did not answer."""
-    answered = _statuses(outcomes).values()
+    answered, members = _statuses(outcomes).values(), _members(outcomes.values())
     term = max((status.term for status in answered), default=0)
     for status in answered:
         address = members.get(status.leader or 0)
@@ -632,11 +603,24 @@ def _silent_leader(outcomes: Mapping[str, _Outcome], members: Mapping[int, Addre
     return None
 
 
-def _members(outcomes: Iterable[_Outcome]) -> dict[int, Address]:
-    """Return the members of the latest membership. A leader's membership takes precedence."""
-    statuses = [outcome.status for outcome in outcomes if isinstance(outcome, _Answer)]
-    ordered = sorted(statuses, key=lambda status: (status.leads, status.membership.order))
-    return dict(ordered[-1].membership.nodes) if ordered else {}
+def _worth_full_timeout(outcomes: Mapping[str, _Outcome], full_timeout_for: Container[int]) -> list[str]:
+    """Return the silent URLs of the leader and of the nodes in `full_timeout_for`."""
+    leader_url, missing = _silent_leader(outcomes), _missing_ids_by_home(outcomes)
+    return [
+        url for url in _silent_errors(outcomes) if url == leader_url or missing.get(url, _UNKNOWN_NODE) in full_timeout_for
+    ]
+
+
+def _members(outcomes: Iterable[_Outcome]) -> Mapping[int, Address]:
+    """Return the members that an `Observation` of these outcomes has."""
+    view = best_informed([outcome.status for outcome in outcomes if isinstance(outcome, _Answer)])
+    return {} if view is None else view.membership.nodes
+
+
+def _missing_ids_by_home(outcomes: Mapping[str, _Outcome]) -> dict[str, int]:
+    """Return the members that have answered nowhere."""
+    answering_ids = _answering_ids(outcomes.values())
+    return {home: node for home, node in _ids_by_home(_members(outcomes.values())).items() if node not in answering_ids}
 
 
 def _ids_by_home(members: Mapping[int, Address]) -> dict[str, int]:
@@ -659,7 +643,7 @@ def _are_of_different_nodes(one: _Outcome, other: _Outcome) -> bool:
     return len(_answering_ids([one, other])) == 2
 
 
-def _reports(outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts) -> list[NodeReport]:
+def _reports(outcomes: Mapping[str, _Outcome], balancer_by_home: Mapping[str, str]) -> list[NodeReport]:
     """Return one row per node, members first.
 
     A row has no id if its endpoint is not a member's address and does not answer, or if the endpoint answers
@@ -668,8 +652,10 @@ def _reports(outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts) -> lis
     # Several URLs may lead to one node. Its first row with a status stays.
     by_id: dict[int, NodeReport] = {}
     without_id: list[NodeReport] = []
+    members, missing = _members(outcomes.values()), _missing_ids_by_home(outcomes)
     for url, outcome in outcomes.items():
-        row = _row(url, outcome, whereabouts)
+        reached_at = url if isinstance(outcome, CtlError) else balancer_by_home.get(url, url)
+        row = _row(reached_at, outcome, members, missing.get(url))
         if row.node_id is None:
             without_id.append(row)
         elif row.node_id not in by_id or by_id[row.node_id].status is None:
@@ -677,15 +663,13 @@ def _reports(outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts) -> lis
     return [by_id[node_id] for node_id in sorted(by_id)] + without_id
 
 
-def _row(url: str, outcome: _Outcome, whereabouts: _Whereabouts) -> NodeReport:
-    members = whereabouts.members
-    node_id = whereabouts.missing_id_by_home.get(url) if isinstance(outcome, CtlError) else outcome.status.node_id
+def _row(url: str, outcome: _Outcome, members: Mapping[int, Address], missing_id: int | None) -> NodeReport:
+    node_id = missing_id if isinstance(outcome, CtlError) else outcome.status.node_id
     raft = members[node_id].raft if node_id is not None and node_id in members else ""
     if isinstance(outcome, CtlError):
         error = NodeError(_code(outcome), outcome.message, outcome.hint, str(outcome.measured.get("cause", "")))
         return NodeReport(node_id=node_id, management=url, raft=raft, error=error)
-    reached_at = whereabouts.balancer_by_home.get(url, url)
-    return NodeReport(node_id=node_id, management=reached_at, raft=raft, status=outcome.status, raw=outcome.raw)
+    return NodeReport(node_id=node_id, management=url, raft=raft, status=outcome.status, raw=outcome.raw)
 
 
 def _code(error: CtlError) -> str:

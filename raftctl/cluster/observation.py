@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import enum
 import functools
-from collections.abc import Container, Mapping
+from collections.abc import Container, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -256,15 +256,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @functools.cached_property
     def leader(self) -> NodeStatus | None:
-        """The leader of the latest term. A leader that has not yet noticed that it was deposed does not count."""
-        leaders = [status for status in self.statuses if status.leads]
-        leader = max(leaders, key=lambda status: status.term, default=None)
-        if leader is None:
-            return None
-        # A node that follows another node in a later term shows that this leader was deposed.
-        later_followers = [status for status in self.statuses if status.term > leader.term and status.leader is not None]
-        is_deposed = any(status.leader != leader.node_id for status in later_followers)
-        return None if is_deposed else leader
+        return _leader_among(self.statuses)
 
     @property
     def leader_id(self) -> int | None:
@@ -316,12 +308,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @functools.cached_property
     def view(self) -> NodeStatus | None:
-        """The node whose membership is used: the leader, otherwise the node with the latest membership."""
-        return self.leader or max(
-            self.statuses,
-            key=lambda status: (status.membership.order, status.term),
-            default=None,
-        )
+        """The node whose membership is used."""
+        return best_informed(self.statuses)
 
     @functools.cached_property
     def membership(self) -> Membership:
@@ -723,6 +711,23 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if self.absence(node_id) in {Absence.SILENT, Absence.STOPPED}:
             return None
         return replication.lag
+
+
+def best_informed(statuses: Sequence[NodeStatus]) -> NodeStatus | None:
+    """Return the leader, otherwise the node with the latest membership."""
+    return _leader_among(statuses) or max(statuses, key=lambda status: (status.membership.order, status.term), default=None)
+
+
+def _leader_among(statuses: Sequence[NodeStatus]) -> NodeStatus | None:
+    """Return the leader of the latest term. A leader that has not yet noticed that it was deposed does not count."""
+    leaders = [status for status in statuses if status.leads]
+    leader = max(leaders, key=lambda status: status.term, default=None)
+    if leader is None:
+        return None
+    # A node that follows another node in a later term shows that this leader was deposed.
+    later_followers = [status for status in statuses if status.term > leader.term and status.leader is not None]
+    is_deposed = any(status.leader != leader.node_id for status in later_followers)
+    return None if is_deposed else leader
 
 
 def _state_without_status(node: NodeReport) -> str:

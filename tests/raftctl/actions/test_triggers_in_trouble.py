@@ -173,6 +173,15 @@ def test_the_hint_for_a_missing_index_keeps_the_other_options(cluster, raftctl, 
     assert all(words in error["hint"] for words in ("raftctl purge-log", "--upto snapshot", *options.split()))
 
 
+def test_a_deposed_leader_hides_no_member(cluster, raftctl):
+    deposed = cluster.nodes[1] | {"membership": cluster.membership() | {"log_id": log_id(0, 0, 0)}}
+    cluster.voters = [1, 2, 3, 4]
+    cluster.nodes[4] = cluster._status(4)
+    cluster.lead(4, term=3)
+    cluster.nodes[1] = deposed
+    assert [1, 2, 3, 4] == [one["node"] for one in raftctl("snapshot --all -o json").data["items"]]
+
+
 def test_a_member_without_a_management_address_is_reported_as_skipped(cluster, raftctl):
     cluster.moved[4] = cluster.address(4) | {"management": ""}
     cluster.add_learner(4)

@@ -14,7 +14,7 @@ from raftctl.cluster.models import NodeStatus
 from raftctl.config.known_clusters import KnownCluster, remember
 from tests.messages import mentions
 from tests.raftctl.endpoints import endpoints
-from tests.raftctl.fake_cluster import log_id, url
+from tests.raftctl.fake_cluster import REFUSED, log_id, url
 
 CHANGES = [
     "kv put key value",
@@ -319,3 +319,18 @@ def test_doctor_of_one_unknown_empty_node_names_the_other_members_first(cluster,
 def test_a_refusal_for_lack_of_a_cluster_leaves_the_advice_to_doctor(cluster, raftctl):
     lose_disk(cluster, 3)
     assert raftctl(f"transfer-leader -e {url(3)} -o json", code=11).error["hint"] == f"see: raftctl -e {url(3)} doctor"
+
+
+def test_a_poll_ends_although_a_duplicate_node_does_not_know_the_address_of_a_stranger(cluster, raftctl, clock):
+    nodes = {str(node): cluster.address(node) for node in (1, 2)}
+    without_3 = cluster.membership() | {"configs": [[1, 2]], "nodes": nodes, "log_id": log_id(9)}
+    cluster.nodes[5] = cluster.nodes[2] | {
+        "incarnation": "5" * 32,
+        "advertised": cluster.address(5),
+        "membership": without_3,
+    }
+    cluster.nodes[3] |= {"cluster": "other", "cluster_id": "d" * 32}
+    cluster.down[1] = REFUSED
+    cluster.hooks.append(lambda _: clock.sleep(0.02))
+    raftctl(f"status -e {url(2)} -e {url(5)}", code=None)
+    assert len(cluster.requests) < 30

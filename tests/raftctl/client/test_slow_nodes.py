@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from tests.messages import mentions
-from tests.raftctl.fake_cluster import log_id, node_of, timeout_of, url
+from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, timeout_of, url
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
 CLUSTER = RejoinCluster
@@ -69,6 +69,16 @@ def test_a_member_that_only_a_slow_leader_knows_is_polled(cluster, slow, raftctl
     cluster.nodes[2]["membership"] |= {"configs": [[1, 2]], "nodes": nodes, "log_id": log_id(0, 0, 0)}
     slow.add(1)
     assert [1, 2, 3] == [one["node"] for one in raftctl(f"snapshot --all -e {url(2)} -o json").data["items"]]
+
+
+def test_a_member_that_fails_while_the_poll_waits_for_the_leader_keeps_its_row(cluster, slow, raftctl):
+    def fail_after_first_reply(request):
+        if node_of(request) == 3 and any(node == 3 for _, node, _, _ in cluster.requests):
+            raise REFUSED
+
+    cluster.hooks.append(fail_after_first_reply)
+    slow.add(1)
+    assert "node 3 does not answer" in raftctl(f"snapshot --all -e {url(2)}", code=10).err
 
 
 def test_what_is_about_others_does_not_wait_for_a_slow_node(cluster, slow, raftctl):
